@@ -1,4 +1,5 @@
-//! Lets the linker merge functions with the same machine code, if it can. Many instances of generic functions are alike.
+//! Enables identical code folding if the linker supports it. Many instances of generic functions
+//! have the same machine code.
 
 use std::env;
 use std::io::Write as _;
@@ -14,9 +15,11 @@ fn main() {
     }
 }
 
-/// Returns whether an empty program links with this argument. LLD knows it, and the GNU linker does not.
+/// Returns whether an empty program links with `argument`, or `None` if that cannot be determined.
+/// LLD supports the flag, and the GNU linker does not.
 fn links_with(argument: &str) -> Option<bool> {
-    // A linker of its own, as for another processor, may ignore what it does not know, or warn of it.
+    // A custom linker, such as one for cross-compiling, may ignore an unknown flag or only warn
+    // about it.
     if env::var_os("RUSTC_LINKER").is_some() {
         return None;
     }

@@ -1,5 +1,5 @@
-//! Program `baton`: the daemon and the command line. It is also a library, so that the tests can build the same
-//! program with failpoints.
+//! The `baton` binary: the daemon and the command line. It is a library too, so that the tests can
+//! build the same binary with failpoints.
 
 mod cli;
 mod commands;
@@ -17,9 +17,10 @@ use std::process::ExitCode;
 
 use baton_service::container::rescue;
 
-/// Runs the program.
+/// Entry point of the `baton` binary.
 pub fn main() -> ExitCode {
-    // The shim is this program, too. It must stay small, so it runs before anything else is set up.
+    // The shim runs from this binary too. Its process must stay small, so it starts before anything
+    // else is set up.
     let mut arguments = std::env::args_os().skip(1).peekable();
     if baton_host::kernel::CAN_SERVE && arguments.next().is_some_and(|first| first == "shim") {
         return match arguments.next_if(|arg| arg == rescue::COMMAND) {

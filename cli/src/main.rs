@@ -1,4 +1,4 @@
-//! Entry point of the program; the library beside it has all the code.
+//! Entry point of the `baton` binary. All the code is in this crate's library.
 
 #[cfg(all(target_os = "linux", target_env = "gnu", not(target_feature = "crt-static")))]
 mod glibc_compat;

@@ -1,4 +1,4 @@
-//! Commands that measure the error guard.
+//! The subcommands `false-alarms` and `sensitivity`, which measure the accuracy of the error guard.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,10 +8,10 @@ use baton_netsim::{GuardTrial, GuardTrialOutcome};
 
 use crate::for_each_seed;
 
-/// Rises of the share of failed requests that are tried, in thousandths.
+/// Increases of the error rate that `sensitivity` tries, in thousandths.
 const ERROR_RATE_INCREASES: [u64; 7] = [1_000, 500, 200, 100, 50, 20, 10];
 
-/// Rolls out good releases, and fails if more than one in 1,000 goes back.
+/// Rolls out good releases, and fails if more than one in 1,000 is rolled back.
 pub fn false_alarms(seeds: Range<u64>, threads: usize) -> anyhow::Result<()> {
     let outcomes = run_trials(GuardTrial::Good, seeds.clone(), threads)?;
     outcomes.iter().for_each(|(end, seeds)| println!("{end:?}: {}", seeds.len()));
@@ -26,7 +26,8 @@ pub fn false_alarms(seeds: Range<u64>, threads: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints how many bad releases are stopped, down to the first rise at which half of them are not.
+/// Prints how many bad releases the error guard stops. Tries ever smaller increases of the error
+/// rate, until the guard misses at least half of them.
 pub fn sensitivity(seeds: u64, threads: usize) -> anyhow::Result<()> {
     for (rate, errors) in [1, 10, 100].into_iter().flat_map(|rate| [(rate, 0), (rate, 20)]) {
         print!("{rate} a second, {} % fail anyway:", errors / 10);
@@ -44,7 +45,7 @@ pub fn sensitivity(seeds: u64, threads: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the seeds that have led to each end.
+/// Runs `trial` with each seed, and groups the seeds by outcome.
 fn run_trials(
     trial: GuardTrial,
     seeds: Range<u64>,

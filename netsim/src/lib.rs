@@ -1,11 +1,18 @@
-//! Simulator of a mesh: the protocol code of the daemon, with a virtual clock, network, disk and services.
+//! Deterministic simulator of a mesh. It runs the daemon's real protocol code against a virtual
+//! clock, network, disk and services.
 //!
-//! One seed determines everything that happens in a run: the same seed gives the same trace, byte for byte. After every
-//! event, `invariants` checks the safety rules of `docs/safety.md`.
+//! In this crate, a seed is usually the seed of the random generator. It determines everything that
+//! happens in a run: the same seed gives the same trace, byte for byte. After every event,
+//! `invariants` checks the safety rules of `docs/safety.md`. A mutant is a deliberate bug in the
+//! daemon, which these checks must catch.
 //!
-//! * `engine`: event loop and virtual time; `network`, `host`: models of what surrounds the daemons
-//! * `run`: a run from beginning to end; `faults`: what goes wrong in it; `invariants`: what must hold nevertheless
-//! * `scale`: large meshes without faults; `report`: traces, statistics and pictures
+//! - `engine`: event loop and virtual time
+//! - `network`, `host`: models of everything around the daemons
+//! - `run`: one run from start to finish
+//! - `faults`: faults that are injected into a run
+//! - `invariants`: properties that must hold despite the faults
+//! - `scale`: large meshes without faults
+//! - `report`: traces, statistics and pictures
 
 mod engine;
 mod faults;
@@ -27,7 +34,7 @@ pub use scale::measurement::{LeaderObserver, ScaleOptions, ScaleResults, scale, 
 
 use baton_base::mutant::Mutant;
 
-/// Returns the options for a scenario of `netsim/scenarios/`, which becomes part of the program.
+/// Returns the options for a file in `netsim/scenarios/`, which is embedded in the binary.
 macro_rules! scenario {
     ($file:literal) => {
         SimulationOptions::for_scenario(Scenario::built_in(
@@ -37,7 +44,8 @@ macro_rules! scenario {
     };
 }
 
-/// Returns the mesh or the scenario in which to look for a mistake. Problems with voters show soonest where most members vote.
+/// Returns the mesh or scenario that is most likely to catch `mutant`. Bugs that involve voters
+/// show up soonest in small meshes, where most members vote.
 pub fn options_for(mutant: Mutant) -> SimulationOptions {
     let (hosts, two_slots) = match mutant {
         Mutant::VoterIdReused => (7, false),
@@ -130,7 +138,7 @@ pub fn options_for(mutant: Mutant) -> SimulationOptions {
     SimulationOptions { hosts, two_slots, ..SimulationOptions::default() }
 }
 
-/// Deliberate mistakes that the simulator must catch.
+/// Deliberate bugs that the simulator must catch.
 pub const MUTANTS: [Mutant; 109] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,

@@ -16,7 +16,8 @@ use baton_netsim::{
 };
 use clap::{Parser, Subcommand, ValueEnum};
 
-/// Allocator for millions of small allocations on several threads, as thousands of nodes make them.
+/// Thousands of simulated nodes make millions of small allocations on several threads, which this
+/// allocator handles well.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -267,8 +268,8 @@ fn run_and_draw(
     Ok(outcome)
 }
 
-/// Calls `work` for each seed, on several threads, and passes each result to `take` as soon as it is ready. Stops when
-/// `take` returns `false`.
+/// Calls `work` for each seed, on several threads, and passes each result to `take` as soon as it
+/// is ready. Stops when `take` returns `false`.
 fn for_each_seed<T: Send>(
     seeds: Range<u64>,
     threads: usize,
@@ -293,7 +294,8 @@ fn for_each_seed<T: Send>(
         drop(sender);
         for (seed, outcome) in receiver {
             if !take(seed, outcome) {
-                // Start no more seeds, but wait for the lower ones that already run: the lowest failure counts.
+                // Start no more seeds, but wait for the lower ones that already run: the lowest
+                // failure counts.
                 next.store(seeds.end, Ordering::Relaxed);
             }
         }
@@ -365,7 +367,7 @@ fn format_summary(seed: u64, summary: &SimulationSummary) -> String {
     )
 }
 
-/// Counts the runs of the job, if there is one.
+/// Formats the counts of job runs. Returns an empty string if the releases have no job.
 fn format_job_counts(tally: &SimulationTally) -> String {
     match (tally.runs_started, tally.runs_left_out) {
         (0, 0) => String::new(),
@@ -434,7 +436,7 @@ fn run_mutants(
             },
         };
         let unmutated = SimulationOptions { mutant: None, ..options.clone() };
-        // A seed that also fails without the mistake has caught something else.
+        // A seed that also fails without the mutant has found a different bug.
         let catch = |seed| run(seed, &options).err().filter(|_| run(seed, &unmutated).is_ok());
         let mut caught: Vec<SimulationFailure> = Vec::new();
         for_each_seed(1..seeds + 1, threads, catch, |_, failure| {
@@ -458,7 +460,6 @@ fn run_mutants(
     Ok(())
 }
 
-/// Measures the meshes one after the other.
 fn measure_meshes(
     meshes: impl Iterator<Item = ScaleOptions>,
     format: Format,
@@ -508,7 +509,8 @@ fn measure_meshes(
     Ok(())
 }
 
-/// Prints a failure: its reason, the command that reproduces it, the faults that it needs, and the last events.
+/// Prints a failure: its reason, the command that reproduces it, the faults that it needs, and the
+/// last events.
 fn print_failure(failure: &SimulationFailure) {
     println!("{}: FAILED: {}", failure.seed, failure.reason);
     println!("replay: {}", failure.replay_command());

@@ -1,4 +1,4 @@
-//! Program that is only a shim, for the tests of the runtime. It does what `baton shim` does.
+//! A binary that contains only the shim, for the runtime's tests. It behaves like `baton shim`.
 
 fn main() -> std::process::ExitCode {
     let mut args = std::env::args_os().skip(1);

@@ -1,4 +1,5 @@
-//! Daemon: a node with its API, until a signal ends it.
+//! Entry point of the daemon: starts the node, its background tasks and its API, and runs them
+//! until a signal arrives.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,25 +24,21 @@ use baton_host::config::{Config, MonitoringConfig};
 use baton_host::keys::{self, KeyError, KeyFile};
 use baton_service::shim::client::ShimCommand;
 
-/// Pause between two attempts to make the API's socket on a full disk.
+/// Interval between attempts to create the API socket on a full disk.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reason why the daemon has ended.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
-    /// The node cannot run.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// The API has failed.
     #[error(transparent)]
     Api(#[from] ApiServerError),
-    /// Deployments from outside the mesh cannot be accepted.
+    /// The listener for deployments from outside the mesh cannot start.
     #[error(transparent)]
     Remote(#[from] RemoteListenerError),
     /// The port for Prometheus cannot be used.
     #[error("cannot offer metrics on {0}: {1}; set metrics_listen")]
     Metrics(SocketAddr, std::io::Error),
-    /// The key of the node cannot be read.
     #[error(transparent)]
     Key(#[from] KeyError),
     /// Signals cannot be received, or a thread cannot start.
@@ -49,11 +46,9 @@ pub enum DaemonError {
     Signal(#[from] std::io::Error),
 }
 
-/// Runs a node until SIGTERM or SIGINT. Services go on without it, unless the machine is shutting down: then
-/// they are drained and stopped first. `load` reads the configuration anew.
-///
-/// # Errors
-/// See [`DaemonError`].
+/// Runs a node until SIGTERM or SIGINT. Services keep running without the daemon, unless the
+/// machine is shutting down: then they are drained and stopped first. `load` reads the
+/// configuration again for a reload.
 #[inline(never)] // a plain `async fn` is compiled in the caller's crate, with its level of optimization
 pub fn run(config: Config, load: ConfigLoader) -> BoxFuture<'static, Result<(), DaemonError>> {
     Box::pin(run_node(config, load))
@@ -102,7 +97,8 @@ async fn run_node(mut config: Config, load: ConfigLoader) -> Result<(), DaemonEr
     }
 }
 
-/// Serves the API. Its socket needs an inode, and without one the node must still answer the balancer.
+/// Serves the API, and retries while the disk is full. The socket needs an inode, but the node must
+/// keep answering the balancer even if none is left.
 async fn serve_api(socket: PathBuf, api_state: ApiState) -> Result<(), ApiServerError> {
     let mut is_logged = false;
     loop {
@@ -129,7 +125,8 @@ async fn serve_web_and_metrics(
         tokio::spawn(http::serve(listener, metrics.clone()));
     }
     let Some(address) = config.web_listen else { return Ok(()) };
-    // The page is on by default, so another program on its port must not keep the daemon from starting.
+    // The web page is on by default, so another process on its port must not keep the daemon from
+    // starting.
     if let Some(listener) = access.bind(address).await {
         let site = WebUi::new(Arc::new(monitor.clone()), access.clone(), config.web_names)
             .with_sign_in_required(config.web_sign_in == Some(true));

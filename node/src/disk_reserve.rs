@@ -1,5 +1,8 @@
-//! Reserve on the disk of the data directory, with which a rollback goes on when that disk is full. It is given up piece by piece,
-//! because whatever has filled the disk may take each freed byte.
+//! Space reserved on the disk of the data directory, so that a rollback can proceed when that disk
+//! is full.
+//!
+//! The reserve consists of many small files and is released one file at a time, because whatever
+//! filled the disk may take every byte that is freed.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -11,15 +14,15 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 const PIECES: u32 = 32;
 const PIECE_BYTES: u64 = 256 * 1024;
 
-/// Room for one step of a rollout: some entries of the state, units, links and the files of a balancer.
+/// Space for one step of a rollout: a few state entries, units, links and a balancer's files.
 const STEP_BYTES: u64 = 2 * PIECE_BYTES;
 const STEP_INODES: u64 = 8;
 
-/// Free space and inodes from which the reserve is filled.
+/// The reserve is filled only if at least this much space and this many inodes are free.
 const AMPLE_BYTES: u64 = 4 * PIECES as u64 * PIECE_BYTES;
 const AMPLE_INODES: u64 = 4 * PIECES as u64;
 
-/// Directory with the pieces.
+/// The directory that holds the pieces.
 #[derive(Clone)]
 pub(crate) struct DiskReserve(PathBuf);
 
@@ -28,7 +31,8 @@ impl DiskReserve {
         Self(data_dir.join("reserve"))
     }
 
-    /// Fills the reserve if the disk has ample room. The first piece comes last, and is given up first. Blocks.
+    /// Fills the reserve if the disk has ample space. Piece 0 is created last and released first,
+    /// so it marks a full reserve. Blocks.
     pub(crate) fn fill(&self) -> io::Result<()> {
         if self.piece_path(0).exists() {
             return Ok(());
@@ -42,12 +46,12 @@ impl DiskReserve {
         Ok(())
     }
 
-    /// Gives up pieces until there is room for a step. Blocks.
+    /// Releases pieces until there is space for one rollout step. Blocks.
     pub(crate) fn make_room(&self) {
         while self.needs_space() && self.release_piece() {}
     }
 
-    /// Gives up one piece, and returns whether there was one.
+    /// Returns `false` if no piece was left.
     pub(crate) fn release_piece(&self) -> bool {
         (0..PIECES).any(|number| fs::remove_file(self.piece_path(number)).is_ok())
     }
@@ -56,7 +60,7 @@ impl DiskReserve {
         if self.has_free(STEP_BYTES, STEP_INODES) {
             return false;
         }
-        // A file system may have further blocks for root.
+        // A file system may keep extra blocks for root, so try a real allocation.
         let trial = self.0.join("trial");
         let allocated = allocate(&trial, STEP_BYTES);
         let _ = fs::remove_file(trial);

@@ -1,5 +1,9 @@
-//! Loop of the node beside nginx for the domains of its groups. It keeps each site up to date with its certificates and the other
-//! balancers, and tells the log how the certificates are. Without a current log, it still gets certificates.
+//! Keeps nginx's sites in step with the domains of their groups. This loop runs on a node beside
+//! nginx.
+//!
+//! It updates each site with its certificates and the addresses of the other balancers, and reports
+//! the state of the certificates to the log. It obtains certificates even while the log is not
+//! current. A `SiteGrant` is the file in which root allows the daemon to serve a group's domains.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,22 +25,21 @@ use baton_balancer::haproxy_config::managed_upstream::{self, ManagedUpstream};
 use baton_host::config::BalancerKind;
 use baton_host::connection::identify_node;
 
-/// Pause between two looks at the domains.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pause before another balancer is asked for its key again, if it has not answered.
+/// Delay before a balancer that has not responded is asked again to prove its key.
 const KEY_PROOF_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Time in which certbot replaces the links to a certificate.
+/// Time that certbot needs to replace the links to a certificate.
 const RENEWAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Time for which certificates wait until the other balancers are known.
+/// How long certificate requests wait for the addresses of the other balancers.
 const OTHER_BALANCERS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time for the site of another group to give up a domain.
+/// How long to wait for the site of another group to give up a domain.
 const DOMAIN_MOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts the loop on a thread of its own, because it waits for locks and for certbot.
+/// Starts the loop on a dedicated thread, because it blocks on locks and on certbot.
 pub(crate) fn start(node: NodeHandle) -> std::io::Result<()> {
     let nginx_groups = node.balancer.groups().filter(|(_, kind)| *kind == BalancerKind::Nginx);
     let mut updaters =
@@ -63,12 +66,13 @@ pub(crate) fn start(node: NodeHandle) -> std::io::Result<()> {
         .map(drop)
 }
 
-/// Part of the log for a balancer that an order has named.
+/// What the log says about a group's domains, for a balancer that an operator command has named.
 struct DesiredDomains {
     domains: GroupDomains,
     requested_at: LogIndex,
     reported: CertificateReport,
-    /// Other balancers that an order has named. One that has named itself could get certificates for the domains otherwise.
+    /// The other balancers that an operator command has named. A balancer that has only named
+    /// itself is left out, or it could obtain certificates for the domains.
     other_balancers: BTreeMap<NodeId, Vec<NodeAddress>>,
 }
 
@@ -94,19 +98,20 @@ impl DesiredDomains {
     }
 }
 
-/// State of the site of one group.
+/// Keeps the nginx site of one group up to date.
 struct SiteUpdater {
     group: GroupName,
     certificates: CertificateManager,
-    /// Time since which the site has a grant, and the other balancers are not all known.
+    /// Since when the site has had a grant while some of the other balancers are unknown.
     others_unknown_since: Option<Instant>,
-    /// Time of the last change of the site.
+    /// When the site last changed.
     changed_at: Instant,
-    /// Last order that the keeper knows of.
+    /// Log index of the last certificate request that was passed on to the `CertificateManager`.
     requested_at: LogIndex,
-    /// Last attempt to find each other balancer: the time, its addresses, and those at which its key has answered.
+    /// The last attempt to verify each other balancer: when it was made, the addresses tried, and
+    /// the IP addresses at which the balancer proved its key.
     proofs: BTreeMap<NodeId, (Instant, Vec<NodeAddress>, Vec<IpAddr>)>,
-    /// Site without domains, as this machine and its nginx allow it.
+    /// The site without any domains, with the settings that this machine and its nginx support.
     empty_site: Option<ManagedSite>,
     last_logged_error: Option<String>,
 }
@@ -189,13 +194,15 @@ impl SiteUpdater {
         let report =
             domains.map(|domains| CertificateReport { answers: desired.requested_at, domains });
         if let Some(report) = report.filter(|it| *it != desired.reported) {
-            // The next look repeats a report that has not reached the log.
+            // If the report does not reach the log, the next poll repeats it.
             let _ = node.submit(Operation::ReportCertificates(self.group.clone(), report)).await;
         }
         states.map(drop)
     }
 
-    /// Ends the site of a removed group with its grant, which a later group of this name must not inherit. A new grant waits for its group.
+    /// Removes the site of a removed group, and withdraws its grant so that a later group of the
+    /// same name does not inherit it. A grant whose site has not served yet stays, because it waits
+    /// for a new group.
     async fn remove_site(&mut self, node: &NodeHandle) -> Result<(), String> {
         let site = ManagedUpstream::load(&node.data_dir, &self.group)
             .ok()
@@ -207,7 +214,8 @@ impl SiteUpdater {
         self.update_site(node, None, None).await.map(drop)
     }
 
-    /// Returns the state of each domain that root has granted; `None` for one whose state is about to change.
+    /// Updates the site and its certificates. Returns the state of each domain that root has
+    /// granted, or `None` for a domain whose state is about to change.
     async fn update_certificates(
         &mut self,
         node: &NodeHandle,
@@ -218,7 +226,8 @@ impl SiteUpdater {
         if is_changed {
             self.changed_at = Instant::now();
         }
-        // This loop stands still while certbot runs. A site without the other balancers would refuse their challenges for that long.
+        // This loop is blocked while certbot runs. A site that does not know the other balancers
+        // would reject their ACME challenges for that long.
         let knows_others = desired.is_some() && self.proofs.values().all(|(.., at)| !at.is_empty());
         let since = self.others_unknown_since.unwrap_or_else(Instant::now);
         self.others_unknown_since = (grant.is_some() && !knows_others).then_some(since);
@@ -227,7 +236,7 @@ impl SiteUpdater {
         for (grant, domain) in
             grant.iter().flat_map(|grant| grant.domains.names.iter().map(move |it| (grant, it)))
         {
-            // nginx loads a new site first.
+            // Wait until nginx has loaded the changed site.
             let is_moving = SiteGrant::load_others(&self.group).iter().any(|other| {
                 other.is_serving(domain) && self.changed_at.elapsed() < DOMAIN_MOVE_TIMEOUT
             });
@@ -240,7 +249,7 @@ impl SiteUpdater {
         Ok(states)
     }
 
-    /// Stores the site that nginx is to have. Returns whether it has changed.
+    /// Stores the site that nginx should have. Returns whether it has changed.
     async fn update_site(
         &mut self,
         node: &NodeHandle,
@@ -310,7 +319,8 @@ impl SiteUpdater {
         stored.unwrap_or(Ok(())).map(|()| true).map_err(|error| error.to_string())
     }
 
-    /// Returns the addresses at which the other balancers have proved their keys. One that does not answer keeps its `known` ones.
+    /// Returns the addresses at which the other balancers have proved their keys. A balancer that
+    /// does not respond keeps its `known` addresses.
     async fn verify_balancers(
         &mut self,
         others: &BTreeMap<NodeId, Vec<NodeAddress>>,

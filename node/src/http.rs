@@ -1,4 +1,5 @@
-//! Plain HTTP on a TCP port that anyone may reach.
+//! Plain HTTP server for a TCP port that anyone may reach, with limits on connections and on header
+//! size.
 
 use std::time::Duration;
 
@@ -10,16 +11,15 @@ use tokio::net::TcpListener;
 
 use baton_host::connection_limit::ConnectionLimiter;
 
-/// Open connections of one port. A flood displaces only its own ones.
+/// Open connections per port. A client that floods the port displaces only its own connections.
 const CONNECTIONS_MAX: usize = 64;
 
-/// Bytes of a request's head.
+/// Limit on the request line and the headers together.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
 
-/// Pause after a connection could not be accepted, for example because there are too many open files.
+/// Delay after `accept` has failed, for example because there are too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Answers requests while the returned future is polled.
 pub(crate) async fn serve(listener: TcpListener, router: Router) {
     let limiter = ConnectionLimiter::new(CONNECTIONS_MAX);
     loop {
@@ -27,7 +27,8 @@ pub(crate) async fn serve(listener: TcpListener, router: Router) {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
-        // With a timer, hyper closes the connection if the next request does not come within 30 seconds.
+        // With a timer, hyper closes the connection if the next request does not come within 30
+        // seconds.
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .max_buf_size(HEAD_BYTES_MAX)

@@ -1,4 +1,5 @@
-//! Stores the certificate from a join token. With it the node asks its mesh for admission.
+//! Joining a mesh: stores the certificate from a join token, with which the node then requests
+//! admission.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,13 +11,12 @@ use baton_mesh::trust::token::{JoinToken, TokenError};
 use crate::state_db::STATE_FILE;
 use baton_host::keys::{self, KeyError, KeyFile, MeshFile};
 
-/// Reason why a token was not taken. Nothing was changed.
+/// Reason why a token was rejected. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The node is already a member.
     #[error("this node is a member of mesh {0} already; nothing was changed")]
     AlreadyMember(MeshName),
-    /// The token admits nobody in this role.
+    /// The token is not valid for this role.
     #[error("the join token: {0}")]
     Token(#[from] TokenError),
     /// Keys or the mesh file cannot be used.
@@ -24,19 +24,11 @@ pub enum JoinError {
     Keys(#[from] KeyError),
     /// The state of another mesh cannot be removed.
     #[error("{path} belongs to another mesh and cannot be removed: {error}")]
-    State {
-        /// Path.
-        path: PathBuf,
-        /// System error.
-        error: io::Error,
-    },
+    State { path: PathBuf, error: io::Error },
 }
 
-/// Takes a token, in place of an earlier one that never led to a membership. The daemon asks for admission at
-/// its next start.
-///
-/// # Errors
-/// See [`JoinError`].
+/// Stores the certificate from a token. It replaces an earlier token that never led to membership.
+/// The daemon requests admission at its next start.
 pub fn join(data_dir: &Path, token: &JoinToken, role: MemberRole) -> Result<MeshFile, JoinError> {
     let node = NodeId(keys::load_or_create(data_dir, KeyFile::Node)?.public());
     let certificate = token.certify(node, role)?;
@@ -62,8 +54,8 @@ pub fn join(data_dir: &Path, token: &JoinToken, role: MemberRole) -> Result<Mesh
     Ok(mesh)
 }
 
-/// Updates a member that was away for long with the voters of the token, so that it finds its mesh again. Its
-/// membership stays as it is.
+/// Gives a member the token's newer voters, so that it finds its mesh again after a long absence.
+/// Its membership does not change.
 fn refresh_contacts(
     data_dir: &Path,
     file: MeshFile,
@@ -77,7 +69,8 @@ fn refresh_contacts(
     Ok(file)
 }
 
-/// Removes the state of a mesh that never admitted the node. It must not be taken for state of the new mesh.
+/// Removes the state of a mesh that never admitted the node, so that it is not mistaken for the
+/// state of the new mesh.
 fn remove_state(data_dir: &Path) -> Result<(), JoinError> {
     let path = data_dir.join(STATE_FILE);
     match std::fs::remove_file(&path) {

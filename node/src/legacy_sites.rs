@@ -1,4 +1,5 @@
-//! Looks for the sites of nginx that baton 0.5 has set up here, so that `baton status` on any server can name their update.
+//! Finds nginx sites that baton 0.5 set up on this machine, so that `baton status` on any server
+//! can say how to update them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,10 +14,10 @@ use baton_protocol::node::Input;
 
 use crate::driver::NodeHandle;
 
-/// Pause between two looks, while an old site is left.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Reports the groups with an old site, until none is left. No command of this version writes one.
+/// Reports the groups with a legacy site until none is left. This version never creates such a
+/// site, so polling can then stop.
 pub(crate) async fn report(node: NodeHandle, config: Arc<Config>) {
     let mut reported = BTreeSet::new();
     loop {

@@ -1,4 +1,5 @@
-//! Daemon: sockets, disk, processes and the local API around the state machines of `baton-protocol`.
+//! The daemon: it connects the state machines of `baton-protocol` to sockets, the disk, processes
+//! and the local API.
 
 pub mod daemon;
 mod disk_reserve;
@@ -18,5 +19,4 @@ mod site_visitor;
 pub mod state_db;
 pub mod web;
 
-/// Version of baton.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,4 +1,5 @@
-//! Setup of the own nginx on a server that has joined a group with an outer balancer by itself, as in auto-scaling.
+//! Sets up the local nginx on a server that has joined a group with an external balancer on its
+//! own, as in auto-scaling.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +11,12 @@ use baton_host::config::Config;
 
 use crate::driver::NodeHandle;
 
-/// Pause between two looks. A person's command that has prepared the server comes sooner, and tells the result.
+/// Long enough that an admin's command that provisions the server does the setup first, and can
+/// print the result.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Gives nginx each group that the log and root's grant have with an outer balancer. The setup restarts the daemon.
+/// Adds a group to nginx if both the log and root's grant say that it has an external balancer. The
+/// setup restarts the daemon.
 pub(crate) async fn run(node: NodeHandle, config: Arc<Config>) {
     let mut due = Vec::new();
     loop {

@@ -1,6 +1,8 @@
-//! Changes of the configuration while the daemon runs: a reload of `node.toml`, and new definitions of groups in the mesh.
+//! Applies configuration changes while the daemon runs: a reload of `node.toml`, or new group
+//! definitions in the mesh.
 //!
-//! The daemon checks the new configuration, and then starts again in the same process. Services notice nothing of that.
+//! The daemon validates the new configuration, and then restarts within the same process. Services
+//! are not affected.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -11,16 +13,16 @@ use baton_host::config::Config;
 use baton_service::kind::InitSystem;
 use baton_service::services::{classify_groups, find_orphaned_slot};
 
-/// Shortest pause between two looks at the definitions in the log.
+/// Minimum interval between two checks of the definitions in the log.
 const DEFINITIONS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Pause after definitions could not be applied.
+/// Delay after definitions could not be applied.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Function that reads the configuration as the next daemon would.
+/// Reads the configuration as a restarted daemon would.
 pub type ConfigLoader = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;
 
-/// Means to start the daemon again. Cheap to clone.
+/// Restarts the daemon with a new configuration. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Reloader {
     pub(crate) load: ConfigLoader,
@@ -29,7 +31,7 @@ pub(crate) struct Reloader {
 }
 
 impl Reloader {
-    /// Lets the daemon start again, unless its configuration is wrong.
+    /// Restarts the daemon, unless the new configuration is invalid.
     pub(crate) async fn reload(&self) -> Result<(), String> {
         let checked = (self.load)().and_then(|next| self.check(&next));
         checked.map_err(|reason| format!("{reason}\nThe daemon goes on with its old settings"))?;
@@ -37,7 +39,8 @@ impl Reloader {
         Ok(())
     }
 
-    /// Refuses a configuration with which the next daemon would not start, or would be another node.
+    /// Rejects a configuration with which the daemon would not start, or would start as a different
+    /// node.
     fn check(&self, next: &Config) -> Result<(), String> {
         if (&next.data_dir, &next.run_dir) != (&self.current.data_dir, &self.current.run_dir) {
             return Err("data_dir and run_dir change only with a restart of the daemon".to_owned());
@@ -54,7 +57,7 @@ impl Reloader {
             if new.iter().take(at).any(|it| it == address && it.port() != 0) {
                 return Err(format!("two keys have the address {address}"));
             }
-            // This daemon still has its own ports, so only the IP address can be tried there.
+            // This daemon still holds its ports, so for those only the IP address can be tested.
             let is_ours = old.iter().any(|it| it.port() == address.port());
             let tried = SocketAddr::new(address.ip(), if is_ours { 0 } else { address.port() });
             TcpListener::bind(tried)
@@ -63,7 +66,8 @@ impl Reloader {
         Ok(())
     }
 
-    /// Keeps the stored definitions equal to those in the log, and reloads once they change a group of this node.
+    /// Keeps the stored definitions equal to those in the log, and reloads when they change one of
+    /// this node's groups.
     pub(crate) async fn watch_definitions(self) {
         let (mut sources, data_dir) = (self.current.sources.clone(), &self.current.data_dir);
         let mut log = self.node.applied.clone();
@@ -84,7 +88,7 @@ impl Reloader {
             let Some((definitions, is_moving)) = snapshot.await.flatten() else { continue };
             if is_moving {
                 log.mark_changed(); // a slot gets free without an entry in the log
-                // No daemon would start with a copy that lacks a slot in use.
+                // The daemon would not start with stored definitions that lack a slot in use.
                 let mut next = Config::clone(&self.current);
                 next.sources.definitions.clone_from(&definitions);
                 next.groups = next.sources.resolve(data_dir);
@@ -115,7 +119,7 @@ impl Reloader {
     }
 }
 
-/// Returns the addresses without which a daemon does not start.
+/// Returns the addresses that the daemon must bind in order to start.
 fn listen_addresses(config: &Config) -> Vec<SocketAddr> {
     let all = [
         Some(config.listen),

@@ -1,4 +1,5 @@
-//! Files that an import or a migration leaves in the data directory, and from which the daemon starts.
+//! Files that an import or a migration leaves in the data directory, so that the daemon can found a
+//! mesh from an earlier cluster state.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use crate::state_db::StateDbError;
 use baton_files::error::StoreError;
 use baton_host::keys::KeyError;
 
-/// File in the data directory with the state that the founder begins with.
+/// File in the data directory with the cluster state that the founder starts from.
 pub const INHERITED_STATE_FILE: &str = "inherited";
 
 /// Reason why a data directory or an archive cannot be used.
@@ -19,45 +20,32 @@ pub const INHERITED_STATE_FILE: &str = "inherited";
 pub enum MeshRestoreError {
     /// A file is damaged, or a newer baton has written it.
     #[error("{} cannot be read: {why}. The file is left as it is", path.display())]
-    Unreadable {
-        /// Path of the file.
-        path: PathBuf,
-        /// Error of the decoder.
-        why: String,
-    },
-    /// The directory is in no state for this.
+    Unreadable { path: PathBuf, why: String },
+    /// The state of the directory does not allow the operation.
     #[error("{0}")]
     Refused(String),
-    /// A system call failed.
     #[error("{}: {error}", path.display())]
-    Io {
-        /// Path of the file.
-        path: PathBuf,
-        /// System error.
-        error: io::Error,
-    },
-    /// A key is unusable.
+    Io { path: PathBuf, error: io::Error },
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The store is unusable, or a daemon runs.
+    /// The store is unusable, or a running daemon has locked it.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The state is unusable.
     #[error(transparent)]
     Disk(#[from] StateDbError),
 }
 
-/// Returns the maker of the error about a damaged file.
+/// Returns a `map_err` adapter for a file that cannot be decoded.
 pub fn unreadable<E: ToString>(path: &Path) -> impl Fn(E) -> MeshRestoreError {
     move |reason| MeshRestoreError::Unreadable { path: path.to_owned(), why: reason.to_string() }
 }
 
-/// Returns the maker of the error about a system call on a file.
+/// Returns a `map_err` adapter for a failed system call on a file.
 pub fn io_error(path: &Path) -> impl Fn(io::Error) -> MeshRestoreError {
     move |error| MeshRestoreError::Io { path: path.to_owned(), error }
 }
 
-/// Returns the state that a founder begins with, if it has inherited one.
+/// Returns the cluster state that a founder starts from, if it has inherited one.
 pub(crate) fn load_inherited_state(
     data_dir: &Path,
 ) -> Result<Option<ClusterState>, MeshRestoreError> {
@@ -70,7 +58,7 @@ pub(crate) fn load_inherited_state(
     }
 }
 
-/// Returns whether a mesh that is founded in this directory would begin with an earlier state.
+/// Returns whether a mesh founded in this directory would start from an earlier cluster state.
 pub fn has_inherited_state(data_dir: &Path) -> bool {
     data_dir.join(INHERITED_STATE_FILE).exists()
 }

@@ -1,5 +1,8 @@
-//! Loop of the node beside a balancer that lets the servers of each backend follow their group. `protocol` chooses the list, and
-//! `balancer/` changes the file.
+//! Keeps the server list of each balancer backend in step with the members of its group. This loop
+//! runs on a node beside a balancer.
+//!
+//! `protocol` chooses the list, and `balancer/` edits the file. A member's address is listed only
+//! after the member has proved its key at that address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -29,16 +32,15 @@ use baton_host::clock;
 use baton_host::config::BalancerKind;
 use baton_host::connection::identify_node;
 
-/// Pause between two comparisons of a list with its group.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pause before a member is asked for its key again at the same host. A name may lead elsewhere by then.
+/// How long the result of a key proof at one host is reused. A host name may resolve differently
+/// after that.
 const KEY_PROOF_TTL: Duration = Duration::from_secs(5);
 
-/// Number of members that are asked at once.
 const CONCURRENT_PROOFS_MAX: usize = 32;
 
-/// Starts the loop on a thread of its own, because it waits for the balancer's program and for locks.
+/// Starts the loop on a dedicated thread, because it blocks on the balancer's binary and on locks.
 pub(crate) fn start(node: NodeHandle, socket: PathBuf) -> std::io::Result<()> {
     if node.balancer.groups().next().is_none() {
         return Ok(());
@@ -64,16 +66,17 @@ pub(crate) fn start(node: NodeHandle, socket: PathBuf) -> std::io::Result<()> {
         .map(drop)
 }
 
-/// State of the list of one group.
+/// Keeps the server list of one group up to date.
 struct ServerListUpdater {
     group: GroupName,
     balancer: BalancerKind,
     batch: ListDebouncer,
-    /// Last attempt to find each member at its host: the time, the host, and the address at which its key has answered.
+    /// The last attempt to verify each member: when it was made, the host tried, and the IP address
+    /// at which the member proved its key.
     proofs: BTreeMap<NodeId, (Instant, String, Option<IpAddr>)>,
-    /// Last choice among the addresses of each member that has several, with its time.
+    /// The address last chosen for each member that has several, and when it was chosen.
     choices: BTreeMap<NodeId, (Instant, NodeAddress)>,
-    /// Reason why the last change has failed.
+    /// Why the last change of the list failed.
     last_failure: Option<String>,
     last_logged_error: Option<String>,
 }
@@ -100,7 +103,7 @@ impl ServerListUpdater {
         let Some(upstream) = load()?.filter(|it| it.balancer == self.balancer) else {
             return Ok(());
         };
-        // An old log, as from a restored disk, would remove servers.
+        // An outdated log, such as one from a restored disk, would remove servers from the list.
         let (name, list, ports) = (group.clone(), upstream.list.clone(), upstream.ports.clone());
         let members = node.inspect(move |state, _| {
             let (mut members, group) = (
@@ -117,7 +120,7 @@ impl ServerListUpdater {
         let Some((mut members, ports, is_shared, maintenance)) = members.await.flatten() else {
             return Ok(());
         };
-        // Only nginx's hash goes by the address.
+        // Only nginx's hashing depends on the address.
         let is_shared = is_shared && self.balancer == BalancerKind::Nginx;
         if (is_shared, maintenance) != (upstream.is_shared, upstream.maintenance) {
             let _lock = managed_upstream::lock(data_dir).map_err(|error| error.to_string())?;
@@ -166,7 +169,7 @@ impl ServerListUpdater {
         backend.store()
     }
 
-    /// Gives each member that has several addresses the one at which this node reaches it.
+    /// For each member with several addresses, chooses the one at which this node reaches it.
     async fn choose_addresses(
         &mut self,
         members: &mut [ListCandidate],
@@ -179,7 +182,8 @@ impl ServerListUpdater {
         } else {
             AddressPreference::KeepCurrent
         };
-        // A member that cannot get into the list is not to make this node connect anywhere.
+        // A member that cannot get into the list must not make this node connect to an address of
+        // its choice.
         let may_be_listed = |member: &ListCandidate| {
             (member.is_admitted || member.listed(&mandate.list).is_some())
                 && ports.iter().any(|known| known.service == member.ports.service)
@@ -213,7 +217,8 @@ impl ServerListUpdater {
         self.choices = choices.filter_map(std::future::ready).collect().await;
     }
 
-    /// Returns the addresses at which members have proved their keys. Those that the list has at their present IP address are not asked.
+    /// Returns the addresses at which members have proved their keys. Skips members that are
+    /// already listed at their current IP address.
     async fn verify_keys(
         &mut self,
         members: &[ListCandidate],
@@ -246,7 +251,7 @@ impl ServerListUpdater {
         self.proofs.iter().filter_map(|(node, (.., ip))| Some((*node, (*ip)?))).collect_map()
     }
 
-    /// Returns each reason why the list differs from the group, with its remedy.
+    /// Returns each reason why the list differs from the group, with its fix.
     fn problems(
         &self,
         mandate: &ManagedUpstream,

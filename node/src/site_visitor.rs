@@ -1,4 +1,5 @@
-//! Visitor that comes in through the balancer of this server, as a user does.
+//! Builds an HTTP client that reaches a site through this server's balancer, as the site's users
+//! do.
 
 use std::net::IpAddr;
 
@@ -8,7 +9,7 @@ use baton_rollout::agent::visit::NEW_RESPONSE_TIMEOUT;
 use baton_service::visit::VisitClient;
 use baton_spec::http_probe::HttpProbeOptions;
 
-/// Returns the address of a site's front page, and a visitor that comes in there.
+/// Returns the URL of a site's front page, and a visitor that requests it through the balancer.
 pub(crate) fn visitor(
     SiteFrontend { address, site, path, .. }: &SiteFrontend,
 ) -> (String, VisitClient) {
@@ -31,7 +32,8 @@ pub(crate) fn visitor(
     )
 }
 
-/// Returns the address by which others know a site without a name, which this machine reaches at `local`.
+/// Returns the host by which others reach a site that has no domain. This machine reaches the site
+/// at `local`.
 fn public_host(local: IpAddr) -> String {
     match likely_public_address().filter(|_| local.is_loopback()).unwrap_or(local) {
         IpAddr::V4(ip) => ip.to_string(),

@@ -1,4 +1,5 @@
-//! Small durable state of the node: one table of keys and values, written in atomic batches.
+//! The node's small durable state: one key-value table in a redb database, written in atomic
+//! batches.
 
 use baton_files::access::FileAccess;
 use std::collections::BTreeMap;
@@ -22,48 +23,36 @@ use crate::disk_reserve::DiskReserve;
 
 const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 
-/// File in the data directory with the small durable state: the log, and what must survive a crash.
+/// File in the data directory that holds the replicated log and everything else that must survive a
+/// crash.
 pub const STATE_FILE: &str = "state.redb";
 
-/// Batches that one sync may cover.
+/// Maximum number of batches in one sync.
 const BATCHES_PER_SYNC: usize = 256;
 
-/// Pause between two attempts to write to a full disk.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reason why the state cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StateDbError {
-    /// The database reports an error.
     #[error("the state in {path} cannot be used: {cause}")]
-    Database {
-        /// Path.
-        path: String,
-        /// Message of the database.
-        cause: String,
-    },
+    Database { path: String, cause: String },
     /// A key is unknown to this version.
     #[error("the state in {path} was written by another version of baton: {cause}")]
-    UnknownKey {
-        /// Path.
-        path: String,
-        /// Message of the decoder.
-        cause: String,
-    },
+    UnknownKey { path: String, cause: String },
 }
 
-/// State on disk, and the channels to change it.
+/// The stored state, and the channels to the thread that writes it.
 pub(crate) struct StateDb {
-    /// State that was there at the start.
+    /// Contents of the database at startup.
     pub(crate) stored: BTreeMap<DiskKey, DiskValue>,
-    /// Channel for batches, in order.
+    /// Batches are written in the order in which they are sent.
     pub(crate) batches: mpsc::UnboundedSender<WriteBatch>,
     /// Tokens of the synced batches. The channel closes when the disk fails.
     pub(crate) synced: mpsc::UnboundedReceiver<WriteToken>,
     pub(crate) disk_space: DiskSpace,
 }
 
-/// Whether the state waits for room on its disk. Clones share this.
+/// Tracks whether writes of the state are blocked by a full disk. Clones share the flag.
 #[derive(Clone)]
 pub(crate) struct DiskSpace {
     directory: PathBuf,
@@ -75,7 +64,7 @@ impl DiskSpace {
         DiskReserve::new(&self.directory)
     }
 
-    /// Says what is full, while the state cannot be written.
+    /// Returns a message for the admin while the state cannot be written, and `None` otherwise.
     pub(crate) fn full_disk_message(&self) -> Option<String> {
         self.is_full.load(Ordering::Relaxed).then(|| {
             let (what, du_command) = match free_inodes(&self.directory) {
@@ -91,13 +80,15 @@ impl DiskSpace {
     }
 }
 
-/// Returns the number of files that can still be made on a disk; `None` if its file system has no such limit.
+/// Returns how many files can still be created on a disk, or `None` if its file system has no such
+/// limit.
 pub(crate) fn free_inodes(directory: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(directory).ok()?;
     (disk.f_files > 0).then_some(disk.f_favail)
 }
 
-/// Opens the state in `path`, and creates it if it is not there. On a full disk, the state is only read, and batches wait.
+/// Opens or creates the state in `path`. On a full disk, the state is only read, and batches wait
+/// until there is space.
 pub(crate) fn open(path: &Path) -> Result<StateDb, StateDbError> {
     let (database, stored) = match open_database(path) {
         Ok(database) => {
@@ -107,9 +98,9 @@ pub(crate) fn open(path: &Path) -> Result<StateDb, StateDbError> {
         Err(error) if is_full(&error) && path.exists() => (None, read_copy(path)?),
         Err(error) => return Err(database_error(path, &error)),
     };
-    // The node limits the waiting batches: a voter's `HELD_MAX`, a journal for each group, an address book and
-    // a fleet now and then. If the loop blocked here, it could not take the events
-    // that it waits for.
+    // The channel is unbounded: if the node's loop blocked here, it could not receive the events
+    // that it waits for. The node itself limits the waiting batches: `HELD_MAX` for a voter, one
+    // journal per group, and an occasional address book or cluster state.
     let (batches, batch_rx) = mpsc::unbounded_channel();
     let (synced_tx, synced) = mpsc::unbounded_channel();
     let room = DiskSpace {
@@ -126,7 +117,7 @@ pub(crate) fn open(path: &Path) -> Result<StateDb, StateDbError> {
 
 /// Opens the database, and makes sure that it can be written.
 fn open_database(path: &Path) -> Result<Database, redb::Error> {
-    // redb itself would create a file that everyone can read.
+    // redb itself would create a world-readable file.
     FileAccess::Private.open_or_create(path)?;
     let database = Database::create(path)?;
     write(&database, &[])?;
@@ -156,7 +147,8 @@ fn read_decoded(
     Ok(decoded)
 }
 
-/// Reads the state in `path` from a copy in memory. redb writes to each file that it opens, and this one stays as it is.
+/// Reads the state in `path` without changing the file. redb writes to every file that it opens, so
+/// this reads a copy in memory.
 pub fn read_copy(path: &Path) -> Result<BTreeMap<DiskKey, DiskValue>, StateDbError> {
     let (bytes, copy) =
         (std::fs::read(path).map_err(|it| database_error(path, &it))?, InMemoryBackend::new());
@@ -171,7 +163,7 @@ pub fn read_copy(path: &Path) -> Result<BTreeMap<DiskKey, DiskValue>, StateDbErr
     read.unwrap_or_else(|_| Err(database_error(path, &"the file is damaged")))
 }
 
-/// Replaces the state in `path` by these values, in one step. The caller syncs the directory.
+/// Atomically replaces the state in `path` with `writes`. The caller must sync the directory.
 pub fn replace(path: &Path, writes: Vec<Write>) -> Result<(), StateDbError> {
     let new = path.with_extension("new");
     FileAccess::Private
@@ -204,14 +196,15 @@ fn read(database: &Database) -> Result<RawEntries, redb::Error> {
 /// Thread that writes the batches.
 struct StateWriter {
     path: PathBuf,
-    /// Open database. redb refuses all work after an error, until it is opened again.
+    /// `None` after an error, because redb rejects all further work until it is opened again.
     database: Option<Database>,
     room: DiskSpace,
 }
 
 impl StateWriter {
-    /// Writes batches until the channel closes or the disk fails. After a failure nothing is confirmed, because
-    /// later messages would rely on unsaved state. A full disk is waited for.
+    /// Writes batches until the channel closes or the disk fails. After a failure nothing is
+    /// confirmed, because later messages would rely on unsaved state. If the disk is only full,
+    /// this waits for space.
     fn write_all(
         mut self,
         mut batches: mpsc::UnboundedReceiver<WriteBatch>,
@@ -237,7 +230,7 @@ impl StateWriter {
             if self.room.is_full.swap(false, Ordering::Relaxed) {
                 tracing::info!("the disk has room again");
             }
-            // The node acts on what it has stored, and that needs room, too.
+            // The node acts on what it has stored, and those actions need disk space, too.
             self.room.reserve().make_room();
             for batch in waiting.drain(..) {
                 let _ = synced.send(batch.token);

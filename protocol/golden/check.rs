@@ -1,10 +1,11 @@
 //! Compares encoded values with the golden files that pin the format.
 
-/// Maximum length of a value that a golden file holds in full, in bytes. Longer ones are stored by their hash.
+/// Maximum length of a value that a golden file holds in full, in bytes. Longer ones are stored by
+/// their hash.
 const INLINE_BYTES_MAX: usize = 160;
 
-/// Asserts that encoded values match a golden file. Each line holds the name of a value and its bytes in
-/// hexadecimal digits, or its BLAKE3 hash if it is long.
+/// Asserts that encoded values match a golden file. Each line holds the name of a value and its
+/// bytes in hexadecimal digits, or its BLAKE3 hash if it is long.
 #[track_caller]
 pub(crate) fn assert_matches(file: &str, golden: &str, values: &[(&str, Vec<u8>)]) {
     let line = |(name, bytes): &(&str, Vec<u8>)| {

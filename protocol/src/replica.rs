@@ -1,8 +1,8 @@
-//! Keeps a node's [`ClusterState`] up to date with the log.
+//! Keeps a node's copy of the cluster state ([`ClusterState`]) up to date with the log.
 //!
-//! A voter gets committed entries from the consensus. Every other node is a follower: the leader pushes new
-//! entries to the followers, and a follower pulls missed entries from a voter. The owner of the
-//! replica drops entries from any other node, because a forged entry could change anything.
+//! A voter gets committed entries from the consensus. Every other node is a follower: the leader
+//! pushes new entries to the followers, and a follower pulls missed entries from a voter. The
+//! caller must drop entries from any other node, because a forged entry could change anything.
 
 mod push;
 mod snapshot_transfer;
@@ -30,19 +30,21 @@ use baton_rollout::cluster::{AppliedEntry, ClusterState};
 use push::PushQueue;
 use snapshot_transfer::{Download, OfferedSnapshot};
 
-/// Maximum size of the entries in one frame, in bytes. Keeps the frame under the limit for control frames.
+/// Maximum size of the entries in one frame, in bytes. Keeps the frame under the limit for control
+/// frames.
 const ENTRY_BYTES_PER_FRAME: usize = 512 * 1024;
 
 /// Timeout of a request. After it, another neighbor is asked.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum delay before applied entries are written to disk, and the additional delay for each MiB of state,
-/// as every write contains the whole state. Entries lost in a crash can be fetched from the mesh.
+/// Maximum delay before applied entries are written to disk, and the additional delay for each MiB
+/// of state, as every write contains the whole state. Entries lost in a crash can be fetched from
+/// the mesh.
 const PERSIST_DELAY: Duration = Duration::from_secs(5);
 const PERSIST_DELAY_PER_MIB: Duration = Duration::from_secs(5);
 
-/// Maximum delay before a change of the members or voters is written to disk, instead of [`PERSIST_DELAY`]. A node that
-/// is restarted without them does not know whom to believe.
+/// Replaces [`PERSIST_DELAY`] after a change of the members or voters. A node that restarts without
+/// that change does not know which nodes to trust.
 const MEMBERS_PERSIST_DELAY: Duration = Duration::from_millis(100);
 
 /// Message between two replicas.
@@ -57,7 +59,6 @@ pub enum LogMessage {
     Entries {
         /// Log index of the first entry.
         first: LogIndex,
-        /// The entries.
         entries: Vec<CommittedEntry>,
     },
     /// The requested entries are no longer kept; this snapshot is available instead.
@@ -71,32 +72,30 @@ pub enum LogMessage {
     },
     /// Requests a piece of a snapshot.
     PullPiece {
-        /// Hash of the snapshot.
         hash: ChunkHash,
         /// Position of the first requested byte.
         offset: u64,
     },
     /// Piece of a snapshot; empty if the sender no longer has that snapshot.
     Piece {
-        /// Hash of the snapshot.
         hash: ChunkHash,
         /// Position of the first byte.
         offset: u64,
-        /// Bytes of the piece.
         #[serde(with = "serde_bytes")]
         bytes: Vec<u8>,
     },
 }
 
 impl LogMessage {
-    /// Returns whether the message has entries whose authors every node can check. Changes of the voters carry no signature.
+    /// Returns whether the message has entries whose authors every node can check. Changes of the
+    /// voters carry no signature.
     pub(crate) fn has_only_signed_entries(&self) -> bool {
         let Self::Entries { entries, .. } = self else { return false };
         entries.iter().all(|entry| !matches!(entry, CommittedEntry::Voters(_)))
     }
 
-    /// Returns whether the message can change the state of its receiver, so that only a voter may send it. A
-    /// `Piece` is accepted only from the node that was asked for it.
+    /// Returns whether the message can change the state of its receiver, so that only a voter may
+    /// send it. A `Piece` is accepted only from the node that was asked for it.
     pub(crate) fn changes_state(&self) -> bool {
         matches!(self, Self::Entries { .. } | Self::Snapshot { .. })
     }
@@ -115,7 +114,6 @@ pub enum Input {
     Fetch {
         /// Node that has the snapshot.
         from: NodeId,
-        /// Log index of the snapshot.
         index: LogIndex,
         /// BLAKE3 hash of the snapshot.
         hash: ChunkHash,
@@ -137,7 +135,8 @@ pub enum Input {
 pub enum Output {
     /// An entry was applied.
     Applied(Arc<AppliedEntry>),
-    /// The entry at this index is of a level that this node does not understand. Neither it nor a later one is applied.
+    /// The entry at this index is of a level that this node does not understand. Neither it nor a
+    /// later one is applied.
     Stopped(LogIndex, Level),
     /// The whole state was replaced by a snapshot.
     Replaced,
@@ -169,13 +168,14 @@ pub struct Replica {
     stopped_at: Option<(LogIndex, Level)>,
     is_dirty: bool,
     persist_at: Option<Instant>,
-    /// Additional delay before the next write, by the size of the last one.
+    /// Additional delay before the next write, in proportion to the size of the last one.
     persist_backoff: Duration,
     outputs: VecDeque<Output>,
 }
 
 impl Replica {
-    /// Creates a replica that continues from the state last written to disk. It keeps `tail_max` entries for followers.
+    /// Creates a replica that continues from the state last written to disk. It keeps `tail_max`
+    /// entries for followers.
     pub fn new(state: Arc<ReplicatedState>, tail_max: usize) -> Self {
         Self { state, tail_max, ..Self::default() }
     }
@@ -228,12 +228,14 @@ impl Replica {
         self.outputs.push_back(Output::Applied(applied));
     }
 
-    /// Returns the entry at which this node has stopped, because it cannot read it, and the level of that entry.
+    /// Returns the entry at which this node has stopped, because it cannot read it, and the level
+    /// of that entry.
     pub fn stopped_at(&self) -> Option<(LogIndex, Level)> {
         self.stopped_at.filter(|(index, _)| *index > self.cluster().applied())
     }
 
-    /// Stops at an entry or a snapshot of a higher level. A node that went on without it would differ from the mesh for ever.
+    /// Stops the replica at an entry or a snapshot of a higher level. A node that skipped it would
+    /// diverge from the mesh forever.
     fn stop_if_unreadable(&mut self, index: LogIndex, frame: &[u8]) -> bool {
         let level = Level::for_frame(frame);
         if level <= codec::readable_level() || mutant::active(Mutant::UnknownEntrySkipped) {

@@ -1,8 +1,9 @@
-//! Replicated state at one log index, shared by all nodes that have reached it.
+//! The replicated state at one log index, with cached results.
 //!
-//! [`ClusterState::apply`] is a pure function: the same entry applied to the same state gives the same result. A
-//! daemon owns its state and changes it in place. A simulator whose nodes all begin with one state computes
-//! each entry once for all of them, and encodes each snapshot once.
+//! [`ClusterState::apply`] is a pure function: the same entry applied to the same state gives the
+//! same result. A daemon owns its state and changes it in place. In the simulator, all nodes share
+//! one initial state, so each entry is applied once for all of them, and each snapshot is encoded
+//! once.
 
 use std::sync::{Arc, OnceLock};
 
@@ -22,7 +23,7 @@ pub struct ReplicatedState {
     next: OnceLock<Transition>,
 }
 
-/// Members in the form that membership uses, computed on first use.
+/// The members as a `Roster` for the membership machine, computed on first use.
 #[derive(Clone, Debug, Default)]
 struct RosterCache {
     roster: OnceLock<Arc<Roster>>,
@@ -67,7 +68,6 @@ fn build_roster(cluster: &ClusterState) -> Roster {
 /// BLAKE3 hash of an encoded state, and its bytes.
 pub type Snapshot = (ChunkHash, Arc<[u8]>);
 
-/// Transition from one state to the next.
 #[derive(Clone, Debug)]
 pub struct Transition {
     /// Entry that was applied.
@@ -85,12 +85,11 @@ impl From<ClusterState> for ReplicatedState {
 }
 
 impl ReplicatedState {
-    /// Returns the replicated state of the fleet.
     pub fn cluster(&self) -> &ClusterState {
         &self.cluster
     }
 
-    /// Returns the members in the form that membership uses.
+    /// Returns the members in the form that the membership machine uses.
     pub fn roster(&self) -> &Arc<Roster> {
         self.members.get(&self.cluster)
     }
@@ -119,7 +118,8 @@ impl ReplicatedState {
                     Self::compute_transition(shared.cluster.clone(), &shared.members, entry.clone())
                 };
                 let next = shared.next.get_or_init(compute);
-                // A different entry may be cached, although no correct consensus commits two at one index.
+                // A different entry may be cached, although no correct consensus commits two at one
+                // index.
                 if *next.entry == entry { next.clone() } else { compute() }
             }
         }
@@ -141,7 +141,8 @@ impl ReplicatedState {
     }
 }
 
-/// Drops the following states in a loop. Dropping a long chain recursively would overflow the stack.
+/// Drops the following states in a loop. Dropping a long chain recursively would overflow the
+/// stack.
 impl Drop for ReplicatedState {
     fn drop(&mut self) {
         let mut next = self.next.take();

@@ -1,8 +1,8 @@
 //! Messages between two nodes on a control connection.
 //!
 //! Each message is one frame of [`baton_base::codec`]. Until a peer has proved its membership, only
-//! [`Message::Proof`] is processed. If the proof is valid but the roster does not contain the peer yet,
-//! [`Message::Apply`] is processed as well.
+//! [`Message::Proof`] is processed. If the proof is valid but the roster does not contain the peer
+//! yet, [`Message::Apply`] is processed as well.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +31,7 @@ pub enum Message {
     Proof(NodeCertificate),
     /// Request to join the mesh, from a node that the roster does not contain.
     Apply(JoinCandidate),
-    /// Answer to `Apply`: accepted, or the reason why not.
+    /// Response to `Apply`: accepted, or the reason why not.
     Verdict(Result<(), String>),
     /// See [`baton_mesh::gossip`].
     Gossip(GossipMessage),
@@ -43,35 +43,43 @@ pub enum Message {
     Log(LogMessage),
     /// To the leader: proposes a command for the log.
     Propose(SignedCommand),
-    /// From the leader: the command with this number was not appended, and why. Without this message the outcome is unknown.
+    /// From the leader: the command with this number was not appended, and why. Without this
+    /// message the outcome is unknown.
     NotProposed(u64, String),
     /// From the leader: requests a report.
     Ask(Round),
     /// To the leader: the status of the sender.
     Report(HealthReport),
-    /// From the leader to a node with a permit or with two instances: whether the balancers of a group send traffic to it.
+    /// From the leader to a node with a permit or with two instances: whether the balancers of a
+    /// group send traffic to it.
     Balancers(Option<PermitId>, GroupName, TrafficUpdate),
-    /// To a node that still acts as this voter: the voter was replaced, and its id is never used again.
+    /// To a node that still acts as this voter: the voter was replaced, and its id is never used
+    /// again.
     Dismissed(VoterId),
-    /// To the leader: a user's query in the format of the daemon's API. The sender chooses the number.
+    /// To the leader: a user's query in the format of the daemon's API. The sender chooses the
+    /// number.
     Query(u64, #[serde(with = "serde_bytes")] Vec<u8>),
-    /// Answer to `Query`; empty if the receiver is not the leader.
+    /// Response to `Query`; empty if the receiver is not the leader.
     QueryAnswer(u64, #[serde(with = "serde_bytes")] Vec<u8>),
-    /// Order to remove a server. Each node obeys it at once and passes it on, whether there is a quorum or not.
+    /// Command to remove a server. Each node obeys and forwards it at once, with or without a
+    /// quorum.
     Removal(SignedCommand),
-    /// Statement that one server goes on as the only voter. Each node obeys it at once and passes it on.
+    /// Statement that one server continues as the only voter. Each node obeys and forwards it at
+    /// once.
     Takeover(SignedTakeover),
     /// To a neighbor in a large mesh: requests the batches with log entries after this one.
     PullBatches(LogIndex),
-    /// Latest entries of the log, from the leader or as the answer to `PullBatches`.
+    /// Latest entries of the log, from the leader or in response to `PullBatches`.
     Batches(Vec<SignedBatch>),
-    /// To the leader: when the sender got the program that it runs.
+    /// To the leader: when the sender's binary was installed.
     Upgraded(#[serde(with = "Variant::<3>")] UnixTime),
-    /// From the leader to a node whose service fails its probe: whether most servers of the group do, so that it stays in use.
+    /// From the leader to a node whose service fails its probe: whether most servers of the group
+    /// fail too. If so, the node stays in service.
     SharedFailure(GroupName, #[serde(with = "Variant::<4>")] bool),
     /// Addresses of a member that the roster does not have yet.
     Addresses(NodeId, #[serde(with = "Variant::<4>")] Vec<NodeAddress>),
-    /// From the leader to a server of a group whose new instance fails its visit, or is out of a balancer's reach.
+    /// From the leader to a server of a group whose new instance fails its visit, or is out of a
+    /// balancer's reach.
     Visit(GroupName, #[serde(with = "Variant::<5>")] VisitMessage),
     /// From a seed to its neighbors: chunks that can be fetched before their release is announced.
     Portion(#[serde(with = "Variant::<5>")] SignedPortion),

@@ -1,9 +1,10 @@
-//! Measures how much longer a rollout takes than the restarts in it: `cargo bench -p baton-tests --bench rollout`.
-//! The result is only printed.
+//! Measures how much longer a rollout takes than the restarts in it:
+//! `cargo bench -p baton-tests --bench rollout`. The result is only printed.
 //!
-//! A restart lasts as long as the leader lists its permit. It is first timed alone, in the first stage of a
-//! rollout, which is one of the twenty nodes. Then all nodes are updated in one stage: the first one alone, and the
-//! others two at a time. At best, this takes as long as eleven restarts alone.
+//! A restart lasts as long as the leader lists its permit. It is first timed alone, in the first
+//! stage of a rollout, which is one of the twenty nodes. Then all nodes are updated in one stage:
+//! the first one alone, and the others two at a time. At best, this takes as long as eleven
+//! restarts alone.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -24,10 +25,9 @@ const CAP: u32 = 2;
 /// Minimum number of restarts in a row that a rollout needs.
 const ROUNDS: u32 = 1 + (NODES - 1).div_ceil(CAP);
 
-/// Number of restarts that are timed alone. The median counts.
+/// Number of restarts that are timed alone. Their median is the baseline.
 const SINGLE_RESTARTS: usize = 3;
 
-/// Poll interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Times of one permit, as the leader reports it.
@@ -124,7 +124,7 @@ fn median(mut times: Vec<Duration>) -> Duration {
     times.get(times.len() / 2).copied().unwrap_or_default()
 }
 
-/// Returns how long each place under the cap was empty: from a close to the next grant.
+/// Returns the time from the close of each permit to the grant that replaces it.
 fn gaps(restarts: &[Restart]) -> Vec<Duration> {
     let mut closes: Vec<_> = restarts.iter().map(|it| it.closed).collect();
     let mut grants: Vec<_> = restarts.iter().map(|it| it.granted).collect();

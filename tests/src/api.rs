@@ -1,4 +1,5 @@
-//! Client for a node's API. It starts no process for a request, so it is fast enough to watch a rollout.
+//! Client for a node's API. It starts no process for a request, so it is fast enough to watch a
+//! rollout.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -7,10 +8,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// Time limit for an answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Requests a path of the API on `socket`; `None` if there is no good answer.
+/// Requests `path` from the API on `socket`. Returns `None` unless the response is JSON with
+/// status 200.
 pub fn get(socket: &Path, path: &str) -> Option<Value> {
     let mut stream = UnixStream::connect(socket).ok()?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).ok()?;

@@ -1,24 +1,24 @@
-//! Programs of the tests: builds them, and runs commands to their end.
+//! Builds and finds the binaries that tests need, and runs commands to completion.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::OnceLock;
 
-/// Returns the program under test, as this run of cargo builds it.
+/// Returns the path of the `baton` binary under test, and builds it on first use.
 pub fn baton() -> &'static Path {
     static BATON: OnceLock<PathBuf> = OnceLock::new();
     BATON.get_or_init(|| build(&["--bin", "baton"], "baton"))
 }
 
-/// Returns the program of the services.
+/// Returns the path of `testd`, the service that tests deploy.
 pub fn testd_binary() -> &'static Path {
     static SERVICE: OnceLock<PathBuf> = OnceLock::new();
     SERVICE.get_or_init(|| build(&["--bin", "testd"], "testd"))
 }
 
-/// Returns the path of a program of the system. Distributions put some where only root's path leads, so these places are
-/// searched, too. Skips the calling test if the program is not installed.
+/// Returns the path of a system command. Also searches the `sbin` directories, which are often only
+/// in root's `PATH`. Skips the calling test if the command is not installed.
 pub fn find_installed(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/usr/local/sbin".into()]);
@@ -29,8 +29,9 @@ pub fn find_installed(name: &str) -> Option<PathBuf> {
     found
 }
 
-/// Builds a program of the workspace, in the profile of the running one. If `BATON_PROGRAMS` names a directory,
-/// takes the program from there, so that later builds do not get into a long run.
+/// Builds a binary of the workspace, with the profile of the running executable. If
+/// `BATON_PROGRAMS` names a directory, takes the binary from there, so that later builds do not
+/// affect a long run.
 pub fn build(arguments: &[&str], name: &str) -> PathBuf {
     if let Some(ready) = std::env::var_os("BATON_PROGRAMS") {
         return Path::new(&ready).join(name);
@@ -47,11 +48,11 @@ pub fn build(arguments: &[&str], name: &str) -> PathBuf {
     programs.join(name)
 }
 
-/// Cargo's profile of the program that runs, and the directory of that profile's programs.
+/// Returns the Cargo profile of the running executable, and that profile's output directory.
 pub(crate) fn profile() -> (String, PathBuf) {
     let executable = std::env::current_exe().unwrap();
     let parent = executable.parent().unwrap();
-    // Tests lie one directory deeper than programs.
+    // Test executables are one directory deeper than binaries.
     let programs = if parent.ends_with("deps") { parent.parent().unwrap() } else { parent };
     let profile = match programs.file_name().unwrap().to_str().unwrap() {
         "debug" => "dev",
@@ -63,16 +64,12 @@ pub(crate) fn profile() -> (String, PathBuf) {
 /// Output and exit code of a command.
 #[derive(Debug)]
 pub struct ExitOutput {
-    /// The exit code.
     pub code: i32,
-    /// Standard output.
     pub stdout: String,
-    /// Standard error.
     pub stderr: String,
 }
 
 impl ExitOutput {
-    /// Asserts the exit code.
     #[track_caller]
     pub fn assert_code(self, code: i32) -> Self {
         assert_eq!(self.code, code, "{}\n{}", self.stdout, self.stderr);
@@ -89,7 +86,7 @@ pub fn run(command: &mut Command) -> ExitOutput {
 pub fn run_with_input(command: &mut Command, input: &str) -> ExitOutput {
     let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = piped.spawn().unwrap();
-    // A command that refuses early may end before it reads.
+    // A command that fails early may exit before it reads.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     child.wait_with_output().unwrap().into()
 }
@@ -104,7 +101,8 @@ impl From<Output> for ExitOutput {
     }
 }
 
-/// Returns the library that changes a program's clock. Skips the calling test if it is not installed.
+/// Returns the path of libfaketime, which shifts a process's clock. Skips the calling test if it is
+/// not installed.
 pub fn libfaketime() -> Option<PathBuf> {
     let dirs = std::fs::read_dir("/usr/lib").unwrap().flatten();
     let found = dirs

@@ -1,4 +1,4 @@
-//! Blue-green rollouts as users and operators see them.
+//! Helpers that run blue-green rollouts and record which versions users get.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use crate::mesh::{TestMesh, WAIT_TIMEOUT};
 use crate::prober::probe;
 
-/// Asks the balancer at `frontend` for the version during an action. Returns the versions that it served and that `filter` accepts.
+/// Polls the balancer on port `frontend` while `action` runs. Returns the served versions that
+/// `filter` accepts.
 pub fn versions_during(
     frontend: u16,
     filter: impl Fn(&str) -> bool + Sync,
@@ -31,14 +32,15 @@ pub fn versions_during(
 }
 
 impl TestMesh {
-    /// Runs a command on the first node, which must end with this exit code, and returns its output.
+    /// Runs a command on the first node, which must end with this exit code, and returns its
+    /// output.
     #[track_caller]
     pub fn run_line(&self, line: &str, code: i32) -> String {
         self.cli(0, &line.split(' ').collect::<Vec<_>>()).assert_code(code).stdout
     }
 
-    /// Starts `version` as green, switches to it, and switches back to v1. Returns the time of each switch, from the order until
-    /// the command has ended.
+    /// Starts `version` as green, switches to it, and switches back to v1. Returns the duration of
+    /// each switch, from the command until the rollout has finished.
     pub fn switch_and_back(&self, frontend: u16, version: &str) -> [Duration; 2] {
         self.run_line("group set web --strategy blue-green --gates approval", 0);
         let deploy = format!("deploy {} -g web --version {version}", self.release(version, "calm"));

@@ -22,15 +22,16 @@ pub enum BrowserAction {
     Click(&'static str),
     /// Asserts that the page shows a text.
     See(&'static str),
-    /// Asserts that a link leads to the contents of that file.
+    /// Asserts that a link downloads the contents of the attached file.
     Download(&'static str),
 }
 
-/// Browser that repeats some actions. It ends by itself once this is dropped.
+/// Browser that repeats a list of actions. Its process exits by itself once this value is dropped.
 pub struct Browser(Child);
 
 impl Browser {
-    /// Visits `domain` at `balancer`, from `machine`. Returns after the actions of `first` and one `round`; `None` skips the test.
+    /// Visits `domain` at `balancer`, from `machine`. Returns after the actions in `first` and one
+    /// `round` have run. `None` means that the test is skipped.
     #[track_caller]
     pub fn start(
         machine: &LabServer,
@@ -54,7 +55,8 @@ impl Browser {
         Some(browser)
     }
 
-    /// Ends after one more round. Asserts that each action has worked, without a failed request or an error in the console.
+    /// Ends after one more round. Asserts that each action has worked, without a failed request or
+    /// an error in the console.
     #[track_caller]
     pub fn finish(mut self) {
         assert!(self.0.wait().unwrap().success(), "the browser has met a failure");

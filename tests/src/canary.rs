@@ -1,4 +1,5 @@
-//! Canary behind a real HAProxy, as its users see it.
+//! Measures the share of users that a canary gets behind a real HAProxy, and whether they stay on
+//! it.
 
 use std::fmt;
 
@@ -8,7 +9,7 @@ use crate::users::{self, User};
 /// Number of users with cookies.
 const USERS: usize = 2_000;
 
-/// Largest accepted difference between the wanted and the measured share, in percentage points.
+/// Largest accepted difference between the configured and the measured share, in percentage points.
 const TOLERANCE: f64 = 0.5;
 
 /// Observations of the first stage of a canary.
@@ -17,16 +18,18 @@ pub struct CanaryShares {
     configured: f64,
     /// Percentage of the requests without a cookie that the canary has served.
     of_new_users: f64,
-    /// Percentage of the users that the canary has served, of those who were away while it started.
+    /// Percentage of returning users that the canary served. These users made no request while it
+    /// started.
     of_returning_users: f64,
-    /// Users with cookies who have seen the canary, and those of them who then saw the old version.
+    /// Number of users with cookies who saw the canary. `fallen_back` counts those who saw the old
+    /// version afterward.
     on_canary: usize,
     fallen_back: usize,
 }
 
 impl LoadTest {
-    /// Deploys a version up to the first stage, in which the rollout then waits for approval. Measures the share of the
-    /// canary by this many requests, and follows users with cookies all the time.
+    /// Deploys a version up to the first stage, where the rollout waits for approval. Measures the
+    /// canary's share with `requests` requests, and tracks users with cookies throughout.
     pub fn measure_first_stage(&self, version: &str, share: u8, requests: usize) -> CanaryShares {
         let (mesh, frontend) = (&self.mesh, self.balancer.haproxy.frontend_port);
         mesh.cli(0, &["group", "set", "web", "--gates", "approval"]).assert_code(0);
@@ -60,7 +63,7 @@ impl LoadTest {
         }
     }
 
-    /// Lets the waiting rollout go on to its end. Later ones need no approval.
+    /// Lets the waiting rollout finish. Later rollouts need no approval.
     pub fn promote(&self) {
         self.mesh.cli(0, &["group", "set", "web", "--gates", "none"]).assert_code(0);
         self.mesh.cli(0, &["rollout", "promote", "-g", "web"]).assert_code(0);

@@ -1,4 +1,4 @@
-//! Requests with which the tests load a service.
+//! HTTP load generator for tests. It sends requests at a fixed rate and counts those that fail.
 
 use std::net::SocketAddr;
 
@@ -17,13 +17,14 @@ impl LoadClient {
         Self::send(([127, 0, 0, 1], frontend).into(), per_second, testd_request)
     }
 
-    /// Starts to request the page `/` of any web service. Half of the requests have a new connection, and every
-    /// fifth is a POST. Each status from 400 on is a failure.
+    /// Starts to request the page `/` of any web service. Half of the requests have a new
+    /// connection, and every fifth is a POST. Each status from 400 on is a failure.
     pub fn browse(frontend: SocketAddr, per_second: u32) -> Self {
         Self::browse_at(frontend, "/", per_second)
     }
 
-    /// Like [`LoadClient::browse`], for another page. A page that refuses a POST now may go on doing so, with the same status.
+    /// Like [`LoadClient::browse`], for another page. If the page rejects a POST at the start,
+    /// later POSTs may get the same status without counting as failures.
     pub fn browse_at(frontend: SocketAddr, path: &'static str, per_second: u32) -> Self {
         let request =
             move |to, number| LoadRequest { path: path.to_owned(), ..browser_request(to, number) };
@@ -52,7 +53,8 @@ impl LoadClient {
         self.0.requests()
     }
 
-    /// Like [`LoadClient::finish`], once this many requests have ended. A fast machine may have done the work of the test before.
+    /// Like [`LoadClient::finish`], but first waits until this many requests have ended. On a fast
+    /// machine, the test's work may finish sooner.
     pub fn finish_after(self, requests: u64) -> LoadStats {
         crate::mesh::wait("enough requests", || (self.requests() >= requests).then_some(()));
         self.finish()
@@ -64,9 +66,10 @@ impl LoadClient {
     }
 }
 
-/// Returns a request to `testd`. Of every ten, four are POSTs, one is slow, and three have a new connection.
+/// Returns a request to `testd`. Of every ten, four are POSTs, one is slow, and three have a new
+/// connection.
 fn testd_request(to: SocketAddr, number: u64) -> LoadRequest {
-    // Each body is another one.
+    // Make each body different.
     let words = (0..).flat_map(|n: u64| (n ^ (number << 20)).to_le_bytes());
     let body = || words.take(usize::try_from(number * 7_919 % BODY_BYTES_MAX).unwrap()).collect();
     let request = match number % 10 {

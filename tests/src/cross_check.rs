@@ -1,10 +1,10 @@
-//! Second count of the ports down, by a program that knows nothing of this project.
+//! Cross-checks the prober's count with `downtime`, a separate binary that shares no code with it.
 
 use std::process::Command;
 
 use crate::binaries::{build, run};
 
-/// Returns the most ports down at once, as the program `downtime` finds in the log.
+/// Returns the maximum number of ports down at once, as `downtime` computes it from a prober's log.
 pub fn max_down(log: &str) -> usize {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), log).unwrap();

@@ -1,4 +1,4 @@
-//! Faults that a soak injects in the middle of a rollout.
+//! Faults that the soak test injects in the middle of a rollout.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -24,7 +24,6 @@ pub enum SoakFault {
     Freeze,
 }
 
-/// All kinds of faults.
 pub const ALL_FAULTS: [SoakFault; 6] = [
     SoakFault::KillHolder,
     SoakFault::KillCoordinator,
@@ -34,10 +33,8 @@ pub const ALL_FAULTS: [SoakFault; 6] = [
     SoakFault::Freeze,
 ];
 
-/// Fault that was injected.
 #[derive(Clone, Copy, Debug)]
 pub struct InjectedFault {
-    /// Kind of the fault.
     pub kind: SoakFault,
     /// Index of the node that was hit.
     pub victim: usize,
@@ -47,11 +44,11 @@ pub struct InjectedFault {
     pub took_down: bool,
 }
 
-/// Injects a fault. After `pause`, undoes what does not recover by itself. `default_victim` is the node to hit if the kind of
-/// fault does not determine one.
+/// Injects a fault. After `pause`, restarts or resumes the daemon, which does not recover by
+/// itself. `default_victim` is the node to hit if the kind of fault does not determine one.
 ///
-/// The last node's daemon is only stopped where others are killed. It must live through the whole soak, so that
-/// leaks become visible.
+/// The last node's daemon is frozen instead of killed. It must live through the whole soak test, so
+/// that leaks become visible.
 pub fn inject(
     mesh: &mut TestMesh,
     deed: SoakFault,
@@ -96,12 +93,12 @@ fn holder(mesh: &TestMesh) -> Option<usize> {
     mesh.nodes.iter().position(|node| node.name == name)
 }
 
-/// Time until the mesh must know of a service that the soak took down. Evidence is valid for 3 s, and a node that
-/// began before may take a while to drain and stop.
+/// Time within which the mesh must notice a service that the soak test took down. Health reports
+/// are valid for 3 s, and a node that began its restart earlier may take a while to drain and stop.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the most services that the mesh itself took down at once. A service that the soak took down counts only
-/// if another one goes down after the mesh must have known of it.
+/// Returns the maximum number of services that the mesh itself took down at once. A service that
+/// the fault took down counts only if another one goes down after `DETECTION_TIMEOUT`.
 pub fn max_down(changes: &[PortChange], injected: &InjectedFault) -> usize {
     let mut down = BTreeSet::new();
     let (mut most, mut expects_outage, mut excused) = (0, injected.took_down, false);

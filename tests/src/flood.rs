@@ -19,7 +19,8 @@ const ATTACKER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0,
 /// Connections per second that the attacker opens to one node.
 const PER_SECOND: u64 = 1_000;
 
-/// Maximum number of connections that the attacker holds open to one node. A node has fewer places.
+/// Maximum number of connections that the attacker holds open to one node. This is more than a node
+/// accepts at once.
 const HELD_MAX: usize = 200;
 
 /// Maximum resident memory of a daemon.
@@ -83,8 +84,8 @@ async fn connect(target: SocketAddr) -> std::io::Result<TcpStream> {
     socket.connect(target).await
 }
 
-/// Floods each node of a mesh for `duration`, restarts a member meanwhile, and asserts that no member suffers.
-/// Returns one line with the measurements.
+/// Floods each node of a mesh for `duration` and restarts one member meanwhile. Asserts that the
+/// members stay connected and within their memory limit. Returns one line with the measurements.
 pub fn assert_withstands_flood(duration: Duration) -> String {
     let mut mesh = TestMesh::start_with(MeshOptions { nodes: 3, ..MeshOptions::default() });
     mesh.settle();

@@ -1,7 +1,8 @@
-//! Instructions in the README and the guide, which tests follow word for word.
+//! Parses the instructions in the README and the guide, so that tests can run them exactly as
+//! written.
 //!
-//! Each command that runs is appended to the file that `BATON_FOLLOWED` names, with its output. Each part of `./check` compares that file
-//! with its pages.
+//! Each command that runs is appended, with its output, to the file that `BATON_FOLLOWED` names.
+//! Each part of `./check` compares that file with the pages that it covers.
 
 use std::io::Write as _;
 
@@ -10,16 +11,16 @@ use crate::lab::Lab;
 use crate::lab::laptop::LAPTOP;
 use crate::mesh::TestMesh;
 
-/// Beginning of a line of output in the record.
+/// Prefix of each output line in the `BATON_FOLLOWED` file.
 pub const OUTPUT_PREFIX: &str = "| ";
 
-/// Instruction of a page to its reader.
+/// Instruction on a documentation page.
 #[derive(Debug, PartialEq)]
-#[allow(missing_docs)]
 pub enum GuideStep<'a> {
     /// `web1$ baton init acme`
     Run { server: &'a str, command: &'a str },
-    /// A block whose first line is `# PATH on SERVER and SERVER`, with `: add at the end` if the file exists.
+    /// A block whose first line is `# PATH on SERVER and SERVER`, with `: add at the end` if the
+    /// file exists.
     Write { path: &'a str, servers: Vec<&'a str>, append: bool, text: &'a str },
 }
 
@@ -40,7 +41,7 @@ pub fn exact_steps<'a, const N: usize>(page: &'a str, section: &str) -> [GuideSt
     steps(page, section).try_into().expect("the test knows each instruction of the section")
 }
 
-/// Returns the first command of a page that begins with these words.
+/// Returns the first command on a page that starts with `prefix`.
 #[track_caller]
 pub fn command<'a>(page: &'a str, prefix: &str) -> GuideStep<'a> {
     let is_match = |step: &GuideStep<'_>| matches!(step, GuideStep::Run { command, .. } if command.starts_with(prefix));
@@ -114,12 +115,14 @@ impl GuideStep<'_> {
         self.record(|server, line| run_on(lab, server, line, input))
     }
 
-    /// Runs the command in the place of `{}` in a longer line, for example because it does not end by itself.
+    /// Runs `outer` with the command substituted for `{}`, for example because the command does not
+    /// exit by itself.
     pub fn run_wrapped(&self, lab: &Lab, outer: &str) -> ExitOutput {
         self.record(|server, line| run_on(lab, server, &outer.replace("{}", line), ""))
     }
 
-    /// Runs the command in a mesh on this machine. The first node stands for `web1`, the second for `web2`, and so on.
+    /// Runs the command in a mesh on this machine. The first node stands for `web1`, the second for
+    /// `web2`, and so on.
     pub fn run_in_mesh(&self, mesh: &TestMesh) -> ExitOutput {
         self.run_in_mesh_with_input(mesh, "")
     }
@@ -132,7 +135,8 @@ impl GuideStep<'_> {
         })
     }
 
-    /// Calls `run` with the server and the command line, and records that a test has followed the command.
+    /// Calls `run` with the server and the command line, and records that a test has followed the
+    /// command.
     fn record(&self, run: impl FnOnce(&str, &str) -> ExitOutput) -> ExitOutput {
         let GuideStep::Run { server, command } = self else { panic!("{self:?} is not a command") };
         let (result, line) = (run(server, command), format!("{server}$ {command}\n"));

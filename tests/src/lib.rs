@@ -1,27 +1,14 @@
-//! System tests: real `baton` processes on loopback, each with a real service, observed from outside.
+//! Support library for the system tests, which run real `baton` processes with real services and
+//! observe them from outside.
 //!
-//! * [`mesh`]: starts nodes, and ends all their processes
-//! * [`binaries`]: builds the programs of the tests, and runs commands
-//! * [`api`]: fast requests to a node's API
-//! * [`processes`]: finds and kills the processes of a node
-//! * [`ports`]: ports that stay free until they are used
-//! * [`prober`]: knows only ports, and records which were down and when
-//! * [`cross_check`]: counts the same with a separate program, from the prober's log
-//! * [`haproxy`], [`client`]: a real load balancer, and an open-loop client
-//! * [`github`]: a stand-in for GitHub Enterprise; [`webhook_receiver`]: one for a chat
-//! * [`monitored_haproxy`]: a real load balancer, and a witness that reads it
-//! * [`load_test`]: a mesh behind the balancer, under load, with the results of all of these
-//! * [`users`], [`canary`]: clients with cookies, and the share of them that a canary gets
-//! * [`blue_green`]: a switch and back; [`guide`]: instructions that tests follow word for word
-//! * [`soak`], [`faults`]: rollout after rollout, with a fault in each
-//! * [`flood`]: an attacker who opens connections without end
-//! * [`namespace`]: a network namespace that can be muted; [`shaped_network`]: hosts with links of limited speed
-//! * [`lab`]: Debian servers with systemd and their own addresses
-//! * [`browser`]: Chromium as a user of an application
-//! * [`package`]: the Debian package of the program under test
-//! * [`released`]: data and package of released commits
-//! * [`skip`]: reports tests that cannot run here
-//! * [`resource_usage`]: resources that processes use
+//! A test uses one of two environments:
+//!
+//! - [`mesh`]: node processes on this machine's loopback interface
+//! - [`lab`]: Debian servers with systemd and their own addresses
+//!
+//! The [`prober`] records which services were down and when, and the [`client`] counts failed
+//! requests. A [`load_test`] combines both with a real load balancer ([`haproxy`]). The other
+//! modules provide fake external services, fault injection and helpers.
 
 // All code here serves tests, so errors must fail loudly.
 #![allow(clippy::unwrap_used, clippy::expect_used)]

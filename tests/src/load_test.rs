@@ -1,5 +1,5 @@
-//! Mesh under load behind a real HAProxy that a witness reads. The client, the balancer and the prober record the
-//! effects of an action.
+//! Runs an action, such as a rollout, on a mesh that is under load behind a real HAProxy. The
+//! client, HAProxy's log and the prober each record its effects.
 
 use std::fmt;
 use std::path::Path;
@@ -12,30 +12,28 @@ use crate::mesh::{BalancerMode, MeshOptions, TestMesh};
 use crate::monitored_haproxy::MonitoredHaproxy;
 use crate::prober::{DowntimeReport, PortProber};
 
-/// Time with requests before and after the action.
+/// How long the load runs before and after the action.
 const SETTLE_DURATION: Duration = Duration::from_secs(2);
 
 /// Time limit for reaching the required number of requests.
 const REQUESTS_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Mesh whose services are balanced. Dropping it ends everything.
+/// Mesh behind HAProxy, which a witness monitors. Dropping it stops all processes.
 pub struct LoadTest {
     /// HAProxy and its witness.
     pub balancer: MonitoredHaproxy,
-    /// Mesh behind the balancer.
     pub mesh: TestMesh,
 }
 
-/// Observations of one action.
 #[derive(Debug)]
 pub struct LoadTestReport {
     /// Results of the prober.
     pub downtime: DowntimeReport,
-    /// Most services down at once, as a separate program counts them in the prober's log.
+    /// Maximum number of services down at once, as the `downtime` binary counts them in the
+    /// prober's log.
     pub cross_checked_max_down: usize,
     /// Results of the client.
     pub served: LoadStats,
-    /// Summary of HAProxy's log.
     pub haproxy_log: LogSummary,
     /// Duration of the action.
     pub duration: Duration,
@@ -51,7 +49,8 @@ impl LoadTest {
         Self { balancer, mesh }
     }
 
-    /// Performs an action under load, with at least this many requests in all.
+    /// Performs an action under load. The load continues until at least `requests` requests have
+    /// been sent.
     pub fn under_load(
         &mut self,
         per_second: u32,
@@ -59,7 +58,7 @@ impl LoadTest {
         action: impl FnOnce(&mut TestMesh),
     ) -> LoadTestReport {
         self.balancer.haproxy.take_log_summary();
-        // Of two ports, one is always closed.
+        // Nodes with two slots are not probed, because one of their ports is always closed.
         let single = self.mesh.nodes.iter().filter(|node| node.second_port.is_none());
         let prober = PortProber::start(&single.map(|node| node.service_port).collect::<Vec<_>>());
         let client = LoadClient::start(self.balancer.haproxy.frontend_port, per_second);
@@ -85,8 +84,9 @@ impl LoadTest {
 }
 
 impl LoadTestReport {
-    /// Returns a message for each check that failed. No request may fail, neither for the client nor in HAProxy's
-    /// log, which must have every request. At most `cap` services may be down at once, and both counts must agree.
+    /// Returns a message for each check that failed. No request may fail, neither for the client
+    /// nor in HAProxy's log, which must have every request. At most `cap` services may be down at
+    /// once, and both counts must agree.
     pub fn violations(&self, cap: usize) -> Vec<String> {
         let Self {
             downtime: seen,

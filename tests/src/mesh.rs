@@ -1,4 +1,7 @@
-//! Mesh of real node processes on this machine, in a directory of its own.
+//! Starts and controls a mesh of real node processes on this machine, in a temporary directory.
+//!
+//! Tests identify a node by its index in [`TestMesh::nodes`]. Node 0 is named `n1` and founds the
+//! mesh. All nodes are in the group `web`, whose service is `testd`.
 
 use std::io::Write as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
@@ -16,10 +19,9 @@ use crate::processes::{NodeProcess, argument, find_processes, kill_all};
 /// Time limit for everything that a test waits for.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Line of each configuration. All nodes would want the same port for their web page.
+/// Config line that turns the web page off, because all nodes would try to bind the same port.
 const WEB_PAGE_OFF: &str = "web_listen = \"off\"\n";
 
-/// Settings of a mesh.
 #[derive(Clone, Copy, Debug)]
 pub struct MeshOptions<'a> {
     /// Number of nodes, all in group `web`.
@@ -36,9 +38,8 @@ pub struct MeshOptions<'a> {
     pub canary: Option<u8>,
     /// Whether each node has a second port.
     pub side_by_side: bool,
-    /// The program under test.
     pub binary: &'a Path,
-    /// Name of the deliberate mistake that the daemons make, if the program knows any.
+    /// Name of the deliberate bug to enable in the daemons. Only `baton-broken` has such bugs.
     pub mutant: Option<&'a str>,
 }
 
@@ -61,17 +62,18 @@ impl Default for MeshOptions<'_> {
 /// Load balancer in front of a mesh's services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BalancerMode {
-    /// No balancer: the agents are off.
+    /// No balancer. The nodes' agent-checks are off.
     None,
-    /// HAProxy that no node reads: [`crate::haproxy::Haproxy::start_unmonitored`].
+    /// HAProxy whose state no node reads: [`crate::haproxy::Haproxy::start_unmonitored`].
     Unmonitored,
-    /// HAProxy that a witness reads: [`crate::monitored_haproxy::MonitoredHaproxy`].
+    /// HAProxy whose state a witness reads: [`crate::monitored_haproxy::MonitoredHaproxy`].
     Monitored,
 }
 
 impl BalancerMode {
-    /// Returns the drain settings of a service. Where no node reads HAProxy, the delay covers the intervals of the
-    /// health check and the agent-check, and a margin, as everything shares one machine.
+    /// Returns the drain settings of a service. Where no node reads HAProxy, the delay covers the
+    /// intervals of the health check and the agent-check, and a margin, as everything shares one
+    /// machine.
     const fn drain_settings(self) -> &'static str {
         match self {
             Self::None | Self::Monitored => "",
@@ -82,16 +84,13 @@ impl BalancerMode {
     }
 }
 
-/// Node of a mesh.
 #[derive(Debug)]
 pub struct TestMeshNode {
-    /// Name of the node.
     pub name: String,
-    /// Port of the service.
     pub service_port: u16,
     /// Port of the second slot, if there is one.
     pub second_port: Option<u16>,
-    /// Port of the agent that a load balancer asks, if there is one.
+    /// Port on which the node answers HAProxy's agent-check, if there is a balancer.
     pub agent_port: Option<u16>,
     dir: PathBuf,
     daemon: Option<Child>,
@@ -119,9 +118,9 @@ pub struct TestMesh {
     listen_on: String,
     side_by_side: bool,
     token: String,
-    /// Key with which every node but the founder gives orders.
+    /// Key with which every node but the founder signs operator commands.
     operator_key: String,
-    /// Recovery key that the founder has shown.
+    /// Recovery key that `baton init` printed.
     pub recovery_key: String,
     dir: tempfile::TempDir,
 }
@@ -134,7 +133,7 @@ pub fn wait<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
         if let Some(value) = poll() {
             return value;
         }
-        // Most looks start a program, which takes 10 ms of a processor from the daemons under test.
+        // Most polls start a process, which takes 10 ms of CPU time from the daemons under test.
         let pause = begun.elapsed() / 8;
         std::thread::sleep(pause.clamp(Duration::from_millis(50), Duration::from_millis(250)));
     }
@@ -149,12 +148,14 @@ fn write_private(path: &Path, text: &str) {
 }
 
 impl TestMesh {
-    /// Starts a mesh of `nodes` nodes in group `web`, and waits until all have joined and enough of them vote.
+    /// Starts a mesh of `nodes` nodes in group `web`, and waits until all have joined and enough of
+    /// them vote.
     pub fn start(nodes: usize, max_unavailable: &str) -> Self {
         Self::start_with(MeshOptions { nodes, max_unavailable, ..MeshOptions::default() })
     }
 
-    /// Starts a mesh with these settings, and waits until all nodes have joined and enough of them vote.
+    /// Starts a mesh with these settings, and waits until all nodes have joined and enough of them
+    /// vote.
     pub fn start_with(options: MeshOptions<'_>) -> Self {
         let count = options.nodes;
         let dir = tempfile::Builder::new().prefix("bt-").tempdir_in("/tmp").unwrap();
@@ -213,7 +214,7 @@ impl TestMesh {
         mesh
     }
 
-    /// Makes a new token on a node, for those that join from now on.
+    /// Creates a new join token on a node. Nodes that are added later use it.
     pub fn renew_token(&mut self, index: usize, options: &[&str]) {
         let args = [&["token", "--uses", "99"], options].concat();
         self.token = self.cli(index, &args).assert_code(0).stdout.trim().to_owned();
@@ -271,7 +272,6 @@ impl TestMesh {
         self.dir.path()
     }
 
-    /// Returns the data directory of a node.
     pub fn data_dir(&self, index: usize) -> &Path {
         &self.nodes[index].dir
     }
@@ -288,14 +288,13 @@ impl TestMesh {
         self.nodes.iter().map(|node| node.service_port).collect()
     }
 
-    /// Starts a node's daemon.
     pub fn start_daemon(&mut self, index: usize) {
         let mut program = Command::new(&self.binary);
         self.launch(index, &mut program);
     }
 
-    /// Starts a node's daemon, which freezes at the failpoint of that name. Only the tests of `baton-broken` can
-    /// use this, as cargo builds its program only for them.
+    /// Starts a node's daemon, which freezes at the named failpoint. Only the tests of
+    /// `baton-broken` can use this, because cargo builds that binary only for them.
     pub fn start_with_failpoint(&mut self, index: usize, failpoint: &str) {
         let program = baton().with_file_name("baton-broken");
         self.launch(index, Command::new(program).env("BATON_FAILPOINT", failpoint));
@@ -307,7 +306,8 @@ impl TestMesh {
         run(Command::new(baton()).arg("node").arg("--config").arg(config))
     }
 
-    /// Starts a node's daemon with `program`, a command that runs `baton` with the arguments added here.
+    /// Starts a node's daemon with `program`, a command that runs `baton` with the arguments added
+    /// here.
     pub fn launch(&mut self, index: usize, program: &mut Command) {
         let node = &mut self.nodes[index];
         let log = std::fs::File::options().create(true).append(true).open(node.dir.join("log"));
@@ -344,7 +344,7 @@ impl TestMesh {
         self.settle();
     }
 
-    /// Kills only the daemon of a node.
+    /// Kills the daemon of a node. Its shim and its service keep running.
     pub fn kill_daemon(&mut self, index: usize) {
         if let Some(mut daemon) = self.nodes[index].daemon.take() {
             daemon.kill().unwrap();
@@ -362,7 +362,6 @@ impl TestMesh {
         write_private(&dir.join("token"), &self.token);
     }
 
-    /// Returns the process id of a node's daemon.
     pub fn daemon_pid(&self, index: usize) -> Pid {
         Pid::from_child(self.nodes[index].daemon.as_ref().unwrap())
     }
@@ -387,7 +386,7 @@ impl TestMesh {
 
     /// Kills only the shim of a node's service.
     pub fn kill_shim(&self, index: usize) {
-        // The process that becomes the service is called `shim` at first, too, but has other arguments.
+        // The process that becomes the service also starts as `shim`, but with other arguments.
         let is_shim = |pid: &u32| argument(*pid, 1) == "shim" && argument(*pid, 2) == "--dir";
         let mut shims = find_processes(&self.nodes[index].dir);
         shims.retain(is_shim);
@@ -416,14 +415,15 @@ impl TestMesh {
         kill_all(&find_processes(&self.nodes[index].dir));
     }
 
-    /// Returns a command for a node.
+    /// Returns a `baton` command that talks to a node.
     pub fn command(&self, index: usize, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
         command.args(arguments).arg("--data-dir").arg(&self.nodes[index].dir);
         command
     }
 
-    /// Returns a shell that runs a command line as if on a node's server. [`TestMesh::dir`] is its home and its working directory.
+    /// Returns a shell that runs a command line as if on a node's server. [`TestMesh::dir`] is its
+    /// home and its working directory.
     pub fn shell(&self, index: usize, line: &str) -> Command {
         let system = std::env::var_os("PATH").unwrap_or_default();
         let local_dirs = [self.dir().join("bin"), baton().parent().unwrap().to_owned()];
@@ -435,7 +435,7 @@ impl TestMesh {
         shell
     }
 
-    /// Adds a script that [`TestMesh::shell`] finds before the system's program of that name.
+    /// Adds a script that [`TestMesh::shell`] runs instead of the system's command of that name.
     pub fn add_fake_command(&self, name: &str, script: &str) {
         let path = self.dir().join("bin").join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -443,7 +443,7 @@ impl TestMesh {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    /// Runs a command for a node.
+    /// Runs a `baton` command against a node.
     pub fn cli(&self, index: usize, arguments: &[&str]) -> ExitOutput {
         run(&mut self.command(index, arguments))
     }
@@ -461,20 +461,18 @@ impl TestMesh {
         for index in 0..all {
             wait("the mesh is whole", || {
                 let status = self.json(index, "status")?;
-                // A witness beside a balancer is connected, too.
+                // A witness on a balancer's host also counts as connected.
                 (status["connected"].as_u64()? >= all as u64 && status["leader"].is_string())
                     .then_some(())
             });
         }
     }
 
-    /// Returns whether a node is a voter.
     pub fn is_voter(&self, index: usize) -> bool {
         let voters = wait("the voters", || self.json(0, "status")?["voters"].as_array().cloned());
         voters.contains(&self.nodes[index].name.clone().into())
     }
 
-    /// Returns the index of the leader.
     pub fn leader(&self) -> usize {
         let leader = wait("a leader", || {
             let up = self.nodes.iter().position(|node| node.daemon.is_some())?;
@@ -493,7 +491,8 @@ impl TestMesh {
         self.nodes.iter().position(|node| node.name == name).unwrap()
     }
 
-    /// Waits until the group's rollout is blocked, and returns the reason. `index` is the node to ask.
+    /// Waits until the group's rollout is blocked, and returns the reason. `index` is the node to
+    /// query.
     pub fn wait_for_blocker(&self, index: usize) -> String {
         wait("it says what blocks it", || {
             let view = self.json(index, "rollout status -g web")?;
@@ -501,13 +500,16 @@ impl TestMesh {
         })
     }
 
-    /// Writes a release's directory. `mode` is empty, `unready`, `crash`, `slow`, `leak`, `errors`, `mute`, `calm`, or `drained`,
-    /// whose drain waits for every open connection. All but `calm` are probed ten times a second.
+    /// Writes the source directory of a release, and returns its path.
+    ///
+    /// `mode` selects how `testd` behaves. It is empty, `unready`, `crash`, `slow`, `leak`,
+    /// `errors`, `mute`, `calm` or `drained`. With `drained`, the drain waits for every open
+    /// connection. All modes but `calm` are probed ten times a second.
     pub fn release(&self, version: &str, mode: &str) -> String {
         let source = self.dir.path().join(format!("source-{version}"));
         std::fs::create_dir_all(&source).unwrap();
         let testd = testd_binary();
-        // A busy machine must not make a good release late.
+        // A good release must not miss its deadline on a busy machine.
         let deadline =
             if ["", "calm", "drained", "errors", "slow"].contains(&mode) { "15s" } else { "4s" };
         let spec = format!(

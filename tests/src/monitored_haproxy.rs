@@ -1,4 +1,5 @@
-//! Real HAProxy, configured by `baton lb`, and a witness beside it that reads it.
+//! Runs a real HAProxy that `baton lb` configures, and a witness node on the same host that
+//! monitors HAProxy's state.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -8,16 +9,15 @@ use crate::haproxy::Haproxy;
 use crate::mesh::{TestMesh, wait};
 use crate::ports::free_port;
 
-/// HAProxy, and the witness `lb` that reads it. Dropping this value ends both.
+/// HAProxy, and the witness `lb` that monitors it. Dropping this value stops both.
 pub struct MonitoredHaproxy {
-    /// Balancer in front of the mesh.
     pub haproxy: Haproxy,
     witness: Option<Child>,
 }
 
 impl MonitoredHaproxy {
-    /// Starts `program` in front of a mesh with agents. `baton lb` configures it, and `change` may adapt the
-    /// configuration.
+    /// Starts `program` in front of a mesh with agents. `baton lb` configures it, and `change` may
+    /// adapt the configuration.
     pub fn start(program: &Path, mesh: &TestMesh, change: impl Fn(String) -> String) -> Self {
         let haproxy = Haproxy::prepare(mesh.dir().join("lb"));
         let mut balancer = Self { haproxy, witness: None };
@@ -49,7 +49,6 @@ impl MonitoredHaproxy {
         self.start_witness();
     }
 
-    /// Starts the witness.
     pub fn start_witness(&mut self) {
         let dir = self.haproxy.dir();
         let log = std::fs::File::options().create(true).append(true).open(dir.join("log"));

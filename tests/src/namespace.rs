@@ -1,4 +1,5 @@
-//! Network namespace with one link to this host. Packets from inside can be held back.
+//! Network namespace with one link to this host. Tests can block its outgoing packets to simulate a
+//! network fault.
 
 use std::process::Command;
 
@@ -10,7 +11,6 @@ const MUTE: [&str; 6] = ["rate", "8bit", "burst", "100b", "limit", "100b"];
 /// Network namespace. Dropping it removes the namespace and its link.
 #[derive(Debug)]
 pub struct Namespace {
-    /// Name of the namespace.
     pub name: String,
     /// Address of this host on the link.
     pub outside: String,
@@ -21,7 +21,7 @@ pub struct Namespace {
 impl Namespace {
     /// Creates a namespace. Skips the calling test if that is not possible.
     pub fn new() -> Option<Self> {
-        // The ids of living processes differ, and so do their last 14 bits on most hosts.
+        // Running processes have different ids, and on most hosts their last 14 bits differ too.
         let number = std::process::id() % (1 << 14);
         let (high, low) = (number >> 6, number % (1 << 6) * 4);
         let address = |last| format!("10.217.{high}.{}", low + last);
@@ -74,7 +74,8 @@ impl Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        // The link vanishes with the namespace, but only after a while, and another namespace may need its name.
+        // The link vanishes with the namespace, but only after a while, and another namespace may
+        // need its name.
         let _ = run("ip", &["link", "del", &format!("{}o", self.name)]);
         let _ = run("ip", &["netns", "del", &self.name]);
     }

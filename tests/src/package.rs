@@ -1,12 +1,12 @@
-//! Debian package of the program under test.
+//! Builds the Debian package of the binary under test.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::binaries::{baton, run};
 
-/// Returns the package's file. `BATON_PROGRAMS` names a directory that holds it as `baton.deb`; without that variable, the program packs
-/// itself.
+/// Returns the path of the package. If `BATON_PROGRAMS` is set, it names a directory with a
+/// prebuilt `baton.deb`. Otherwise `baton package` builds it.
 pub fn debian_package() -> PathBuf {
     package("baton.deb", "1")
 }

@@ -1,4 +1,5 @@
-//! Record of when each port was down, by the prober that the demo uses, too.
+//! Polls the services' ports and records when each was down. Tests use this to check the cap from
+//! outside. `baton demo` uses the same probes.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use baton_users::probe::{self, ProbeSample, fetch_body};
 
-/// Time for a service to answer. A busy machine may take long, and a slow answer is no outage.
+/// Generous, because a slow response on a busy machine is not an outage.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the body of a 200 from `/ready`; `None` if the service is down.
@@ -33,7 +34,7 @@ pub struct PortProber {
     begun: Instant,
 }
 
-/// Change of a port, which went down or came back.
+/// A port went down or came back up.
 #[derive(Clone, Copy, Debug)]
 pub struct PortChange {
     /// Start of the probe that saw the change.
@@ -46,7 +47,6 @@ pub struct PortChange {
     pub up: bool,
 }
 
-/// Results of a prober.
 #[derive(Debug)]
 pub struct DowntimeReport {
     /// Maximum number of ports down at the same moment.
@@ -55,8 +55,8 @@ pub struct DowntimeReport {
     pub ever_down: usize,
     /// All changes in their order.
     pub changes: Vec<PortChange>,
-    /// Log for other programs: a line for each port at the start, and for each change. Each has the microseconds
-    /// since the start, the port, and `up` or `down`.
+    /// Log for other programs: a line for each port at the start, and for each change. Each has the
+    /// microseconds since the start, the port, and `up` or `down`.
     pub log: String,
 }
 

@@ -1,25 +1,19 @@
-//! Processes of a node: finds them by their command line and environment, and kills them.
+//! Finds the processes of a node by their command line and environment, and kills them.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// A process of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeProcess {
-    /// Process id.
     pub pid: u32,
-    /// Role of the process.
     pub role: ProcessRole,
 }
 
-/// Role of a process of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProcessRole {
-    /// Daemon of the node.
     Daemon,
     /// Process that runs the service.
     Shim,
-    /// Service itself.
     Service,
 }
 
@@ -38,7 +32,6 @@ impl NodeProcess {
         Some(Self { pid, role: part })
     }
 
-    /// Kills the process.
     pub fn kill(self) {
         kill_all(&[self.pid]);
     }
@@ -64,7 +57,7 @@ pub fn find_processes(dir: &Path) -> Vec<u32> {
     found
 }
 
-/// Returns a word of a process's command line.
+/// Returns the argument at index `at` of a process's command line.
 pub fn argument(pid: u32, at: usize) -> String {
     let args = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let word = args.split(|byte| *byte == 0).nth(at).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Real Prometheus that reads a real HAProxy, or baton.
+//! Runs a real Prometheus that scrapes HAProxy or baton.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -33,13 +33,13 @@ pub fn expose_metrics(haproxy: &mut Haproxy, program: &Path) -> u16 {
 }
 
 impl Prometheus {
-    /// Starts Prometheus, which reads the metrics on these ports once a second.
+    /// Starts Prometheus, which scrapes these ports once a second.
     pub fn start(program: &Path, dir: &Path, targets: &[u16]) -> Self {
         let targets: Vec<_> = targets.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         Self::with_rules(program, dir, ("haproxy", &targets), "groups: []")
     }
 
-    /// Starts Prometheus, which reads the addresses of a job and evaluates the rules once a second.
+    /// Starts Prometheus, which scrapes the targets of a job and evaluates the rules once a second.
     pub fn with_rules(
         program: &Path,
         dir: &Path,

@@ -1,4 +1,5 @@
-//! Released commits: the data that each has written, and the package of the last one.
+//! Fixtures from released versions of baton, for compatibility and upgrade tests: the data that
+//! each version wrote, and its Debian package. A version is identified by its commit.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,28 +8,25 @@ use serde_json::Value;
 
 use crate::binaries::run;
 
-/// Commit that wrote the first format.
 pub const FORMAT_1_COMMIT: &str = "7cfe56c";
 
-/// Commit that wrote the second format, which is the lowest level.
+/// Format 2 is the lowest level.
 pub const FORMAT_2_COMMIT: &str = "53017bc";
 
-/// Commit that wrote the third format.
 pub const FORMAT_3_COMMIT: &str = "f9360787";
 
-/// Commit that wrote the fourth format.
 pub const FORMAT_4_COMMIT: &str = "fd7c800b";
 
-/// Commit that wrote the fifth format.
 pub const FORMAT_5_COMMIT: &str = "f1766d83";
 
-/// Commit that wrote the sixth format. The tests of upgrades begin with its package.
+/// The upgrade tests start from this commit's package.
 pub const FORMAT_6_COMMIT: &str = "b8169c4b";
 
 /// Directory with the frozen files of each commit.
 pub const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
 
-/// Copy of the data that a released commit has written: the files of `web1`, `web2` and `lb1`, and what its commands showed.
+/// Temporary copy of the data that a released commit wrote: the files of `web1`, `web2` and `lb1`,
+/// and the output of its commands.
 pub struct ReleasedData(tempfile::TempDir);
 
 impl ReleasedData {
@@ -55,7 +53,7 @@ impl ReleasedData {
         self.path(server).join("var/lib/baton")
     }
 
-    /// Returns what a command of the released program has shown, by its first word.
+    /// Returns the recorded JSON output of a command. `command` is the command's first word.
     pub fn command_output(&self, command: &str) -> Value {
         serde_json::from_slice(&std::fs::read(self.path(&format!("{command}.json"))).unwrap())
             .unwrap()
@@ -67,7 +65,8 @@ pub fn package() -> PathBuf {
     package_of(FORMAT_6_COMMIT)
 }
 
-/// Returns the Debian package of a commit. The first call builds it from the repository's history, which takes minutes.
+/// Returns the Debian package of a commit. The first call builds it from the repository's history,
+/// which takes minutes.
 pub fn package_of(commit: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     run(Command::new(".ci/released").arg(commit).current_dir(root))
@@ -77,7 +76,8 @@ pub fn package_of(commit: &str) -> PathBuf {
         .into()
 }
 
-/// Asserts that `new` has every value of `old`, except for these fields. It may have further fields.
+/// Asserts that `new` contains every value of `old`, ignoring the fields in `except`. `new` may
+/// have more fields.
 #[track_caller]
 pub fn assert_superset(old: &Value, new: &Value, except: &[&str]) {
     match (old, new) {

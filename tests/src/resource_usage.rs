@@ -1,11 +1,12 @@
-//! Resources that processes use: memory, descriptors, files.
+//! Measures the memory, CPU time, file descriptors and files that processes use.
 
 use std::path::Path;
 use std::time::Duration;
 
 use serde::Serialize;
 
-/// `USER_HZ`, the unit of times in `/proc`. It is the same on every machine that Linux supports today.
+/// `USER_HZ`, the unit of times in `/proc`. It is the same on every machine that Linux supports
+/// today.
 const TICKS_PER_SECOND: u32 = 100;
 
 /// Resources of one process, from `/proc`.
@@ -13,7 +14,8 @@ const TICKS_PER_SECOND: u32 = 100;
 pub struct ResourceUsage {
     /// Resident memory in KiB.
     pub resident_kib: u64,
-    /// Part of that which is not in the page cache, as the program is.
+    /// Anonymous part of the resident memory. It excludes file-backed pages, such as those of the
+    /// binary.
     pub own_kib: u64,
     /// Number of open descriptors.
     pub descriptors: u64,
@@ -37,8 +39,8 @@ impl ResourceUsage {
         Some(Self { resident_kib, own_kib, descriptors })
     }
 
-    /// Returns whether the process uses more than `before` without a reason. Half as much memory again, and a few
-    /// connections of peers, are normal.
+    /// Returns whether the growth since `before` suggests a leak. 50 % more memory and a few more
+    /// peer connections are normal.
     pub fn has_grown(&self, before: &Self) -> bool {
         const DESCRIPTORS_SLACK: u64 = 10;
         self.own_kib > before.own_kib + before.resident_kib / 2
@@ -49,8 +51,8 @@ impl ResourceUsage {
 /// Returns the processor time that a process has used, in user and kernel mode together.
 pub fn cpu_time(pid: u32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The fields follow the name, which is in parentheses and may contain anything. Skip to fields 14 and 15
-    // (proc(5)).
+    // The fields follow the name, which is in parentheses and may contain anything. Skip to fields
+    // 14 and 15 (proc(5)).
     let (_, rest) = stat.rsplit_once(") ")?;
     let mut ticks = rest.split(' ').skip(11);
     let both = ticks.next()?.parse::<u64>().ok()? + ticks.next()?.parse::<u64>().ok()?;

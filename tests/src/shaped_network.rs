@@ -1,4 +1,5 @@
-//! Hosts with links of limited speed: one network namespace each, joined by a bridge. Needs root and iproute2, and nftables for losses.
+//! Simulates hosts with links of limited speed. Each host is a network namespace, and a bridge
+//! connects them. Needs root and iproute2, and nftables for packet loss.
 
 use std::ffi::OsStr;
 use std::net::Ipv4Addr;
@@ -11,9 +12,7 @@ use crate::resource_usage::cpu_time;
 /// Speeds of a host's link in Mbit/s; `None` for no limit.
 #[derive(Clone, Copy, Debug)]
 pub struct HostLink {
-    /// Speed away from the host.
     pub up: Option<f64>,
-    /// Speed towards the host.
     pub down: Option<f64>,
     /// Share of the packets from and to the host that get lost.
     pub loss_percent: u8,
@@ -21,27 +20,26 @@ pub struct HostLink {
     pub is_remote: bool,
 }
 
-/// Bytes that have passed a device, with all headers.
+/// Bytes that have passed a device, including headers.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkTraffic {
-    /// Bytes that were sent.
     pub sent: u64,
-    /// Bytes that were received.
     pub received: u64,
 }
 
-/// Network of hosts, numbered from 0. Dropping it ends the programs that it has started, and removes the hosts.
+/// Network of hosts, numbered from 0. Dropping it kills the processes that it started, and removes
+/// the hosts.
 pub struct ShapedNetwork {
-    /// Name of the bridge's namespace, and the start of all others.
+    /// Name of the bridge's namespace, and the prefix of the hosts' namespaces.
     name: String,
     hosts: usize,
-    /// Running programs, each with its host.
+    /// Running processes, each with its host.
     processes: Vec<(usize, Child)>,
-    /// Processor time of the programs that were killed.
+    /// CPU time of the processes that were killed.
     killed_cpu_time: Duration,
 }
 
-/// Runs a command line whose words have no spaces.
+/// Runs a command line that must succeed. It is split at whitespace, without quoting.
 fn run_checked(line: &str) -> String {
     let mut words = line.split_whitespace();
     run(Command::new(words.next().unwrap()).args(words)).assert_code(0).stdout
@@ -50,7 +48,8 @@ fn run_checked(line: &str) -> String {
 /// Limits the speed at which a device sends.
 fn limit_rate(namespace: &str, device: &str, mbit: Option<f64>) {
     let Some(mbit) = mbit else { return };
-    // The bucket must hold the bytes of 4 ms, the longest tick of a kernel, or the link would be slower than it should be.
+    // The bucket must hold the bytes of 4 ms, the longest tick of a kernel, or the link would be
+    // slower than it should be.
     let bucket = (mbit * 500.0).max(32_000.0);
     run_checked(&format!(
         "tc -n {namespace} qdisc add dev {device} root tbf rate {mbit}mbit burst {bucket} latency 50ms"
@@ -105,7 +104,7 @@ impl ShapedNetwork {
             ));
             run_checked(&format!("ip -n {host} link set lo up"));
             run_checked(&format!("ip -n {host} link set eth0 up"));
-            // A route may name any algorithm, without a change to the settings of this machine.
+            // Setting the algorithm on the route avoids changing this machine's settings.
             run_checked(&format!("ip -n {host} route add default dev eth0 congctl {congestion}"));
             limit_rate(&host, "eth0", link.up);
             limit_rate(&name, &format!("port{at}"), link.down);
@@ -115,12 +114,10 @@ impl ShapedNetwork {
         network
     }
 
-    /// Returns the address of a host.
     pub fn address(host: usize) -> Ipv4Addr {
         Ipv4Addr::new(10, 219, 0, u8::try_from(host + 1).unwrap())
     }
 
-    /// Returns the number of hosts.
     pub fn hosts(&self) -> usize {
         self.hosts
     }
@@ -142,7 +139,7 @@ impl ShapedNetwork {
             .push((host, command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap()));
     }
 
-    /// Kills the programs of a host.
+    /// Kills the processes of a host.
     pub fn kill(&mut self, host: usize) {
         for (_, mut program) in self.processes.extract_if(.., |(of, _)| *of == host) {
             self.killed_cpu_time += cpu_time(program.id()).unwrap_or_default();
@@ -151,13 +148,13 @@ impl ShapedNetwork {
         }
     }
 
-    /// Returns the processor time of all started programs.
+    /// Returns the total CPU time of all started processes, including killed ones.
     pub fn cpu_time(&self) -> Duration {
         let running = self.processes.iter().filter_map(|(_, it)| cpu_time(it.id()));
         self.killed_cpu_time + running.sum::<Duration>()
     }
 
-    /// Returns the most resident memory that the programs of a host have had, in KiB.
+    /// Returns the sum of the peak resident memory of a host's processes.
     pub fn peak_memory_kib(&self, host: usize) -> u64 {
         let peak = |program: &Child| {
             let status = std::fs::read_to_string(format!("/proc/{}/status", program.id())).ok()?;

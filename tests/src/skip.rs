@@ -1,9 +1,10 @@
-//! Reports of tests that cannot run on this machine.
+//! Reports tests that are skipped because they cannot run on this machine.
 
 use std::io::Write as _;
 
-/// Reports that the calling test is skipped. A runner hides the output of a test that passes, so the report is also appended
-/// to the file that `BATON_SKIPPED` names. If `BATON_SKIPS_NOTHING` is set, as in CI, the test fails instead.
+/// Reports that the calling test is skipped. A runner hides the output of a test that passes, so
+/// the report is also appended to the file that `BATON_SKIPPED` names. If `BATON_SKIPS_NOTHING` is
+/// set, as in CI, the test fails instead.
 #[track_caller]
 pub fn skip(reason: &str) {
     assert!(std::env::var_os("BATON_SKIPS_NOTHING").is_none(), "{reason}");

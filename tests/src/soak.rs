@@ -1,4 +1,4 @@
-//! Rollout after rollout under load, with a fault in the middle of each.
+//! Soak test: runs many rollouts in a row under load, and injects a fault in the middle of each.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,20 +23,17 @@ const WARM_UP_ROLLOUTS: usize = 5;
 /// Time limit of a rollout, including the effects of the fault.
 const ROLLOUT_TIMEOUT: &str = "180s";
 
-/// How often a paused rollout is resumed before it counts as one without an end.
+/// How often a paused rollout is resumed before it counts as stuck.
 const RESUMES_MAX: usize = 3;
 
-/// Maximum number of failure messages that are kept of one rollout.
+/// Maximum number of failure messages that are kept for one rollout.
 const FAILURES_MAX: usize = 4;
 
-/// Settings of a soak.
 #[derive(Clone, Copy, Debug)]
 pub struct SoakOptions<'a> {
     /// Path of HAProxy.
     pub haproxy: &'a Path,
-    /// Number of rollouts.
     pub rollouts: usize,
-    /// Number of nodes.
     pub nodes: usize,
     /// Number of services that may be down at once.
     pub cap: usize,
@@ -48,20 +45,18 @@ pub struct SoakOptions<'a> {
     pub fault: Option<SoakFault>,
 }
 
-/// Results of a soak.
 #[derive(Debug, Default, Serialize)]
 pub struct SoakSummary {
     /// Seed of all random choices.
     pub seed: u64,
     /// Number of rollouts that came to an end.
     pub rollouts: usize,
-    /// Number of rollouts for each result.
+    /// Number of rollouts for each outcome, such as "done" or "rolled back".
     pub ends: BTreeMap<&'static str, usize>,
     /// Number of faults of each kind.
     pub deeds: BTreeMap<String, usize>,
     /// Maximum number of services that the mesh itself took down at once.
     pub most_down: usize,
-    /// Number of requests.
     pub requests: u64,
     /// Number of failed requests, by the kind of fault at the time.
     pub failed_requests: BTreeMap<String, u64>,
@@ -73,7 +68,6 @@ pub struct SoakSummary {
     pub violations: Vec<String>,
 }
 
-/// Soak in progress.
 struct Soak<'a> {
     settings: SoakOptions<'a>,
     mesh: TestMesh,
@@ -185,7 +179,8 @@ impl Soak<'_> {
         self.summary.violations.push(format!("rollout {number}: {what}"));
     }
 
-    /// Waits for the end of the rollout. Resumes it if it needs a person.
+    /// Waits for the rollout to end, and resumes it if it waits for an admin. Returns the outcome,
+    /// or `None` if it is stuck.
     fn wait_for_end(&self) -> Option<&'static str> {
         let args = ["rollout", "status", "-g", "web", "--wait", "--timeout", ROLLOUT_TIMEOUT];
         for _ in 0..=RESUMES_MAX {
@@ -260,7 +255,8 @@ impl SoakSummary {
     }
 }
 
-/// Lists when each node went down or came up, in milliseconds from the fault, with the duration of the probe.
+/// Lists when each node went down or came up, in milliseconds relative to the fault, with the
+/// duration of the probe.
 fn describe_changes(changes: &[PortChange], injected: &InjectedFault) -> String {
     let describe = |change: &PortChange| {
         let after = change.observed_at.saturating_duration_since(injected.at).as_millis();

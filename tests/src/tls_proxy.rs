@@ -1,4 +1,5 @@
-//! TLS in front of a stand-in that speaks plain HTTP. Clients reach it directly, or as their proxy.
+//! Terminates TLS in front of a fake server that speaks plain HTTP. Clients connect to it directly,
+//! or use it as their HTTPS proxy.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
@@ -9,7 +10,8 @@ use tempfile::TempDir;
 
 use crate::binaries::run;
 
-/// Server that ends with its standard input, so also with a test that is killed. As a proxy, it leads only to the stand-in.
+/// Python server that exits when its standard input closes, so it does not outlive a killed test.
+/// As a proxy, it connects only to the fake server.
 const SERVER: &str = r#"
 import socket, ssl, sys, threading
 tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -38,9 +40,7 @@ print(listener.getsockname()[1], flush=True)
 sys.stdin.read()
 "#;
 
-/// Running server.
 pub struct TlsProxy {
-    /// Port at which it listens.
     pub port: u16,
     directory: TempDir,
     process: Child,
@@ -61,7 +61,8 @@ pub fn make_certificate(host: &str, directory: &Path) {
 }
 
 impl TlsProxy {
-    /// Starts to answer as `host`, with a self-signed certificate, and to pass each request on to the address `upstream`.
+    /// Listens on `listen` with a self-signed certificate for `host`, and forwards each request to
+    /// the address `upstream`.
     pub fn start(host: &str, listen: SocketAddr, upstream: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         make_certificate(host, directory.path());
@@ -78,7 +79,6 @@ impl TlsProxy {
         }
     }
 
-    /// Returns the path of the certificate.
     pub fn certificate(&self) -> PathBuf {
         self.directory.path().join("certificate")
     }

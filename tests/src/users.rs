@@ -1,26 +1,25 @@
-//! Users whose browsers keep cookies, and who notice which version serves them.
+//! Simulated visitors who keep cookies and record which version served them.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// Time limit for the answer to a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two visits during an action, and the time after which the visits end in any case.
 const VISIT_INTERVAL: Duration = Duration::from_millis(3);
 const VISITS_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// User of the service.
 #[derive(Clone, Debug, Default)]
 pub struct User {
     cookie: String,
-    /// Versions that have served the user, in order and without repetitions in a row.
+    /// Versions that have served the user, in order and without consecutive duplicates.
     pub versions: Vec<String>,
 }
 
 impl User {
-    /// Sends one request to a port of this host, and returns the version that answers. Panics if the request fails.
+    /// Sends one request to a port of this host, and returns the version that answers. Panics if
+    /// the request fails.
     pub fn visit(&mut self, frontend: u16) -> String {
         let response = self.request(frontend).expect("a user gets an answer");
         assert!(response.starts_with("HTTP/1.1 200"), "a user gets {response:?}");
@@ -59,7 +58,7 @@ pub fn share_of(version: &str, users: &mut [User], frontend: u16) -> f64 {
     100.0 * served as f64 / users.len() as f64
 }
 
-/// Lets the users visit in turn while an action lasts.
+/// Lets the users visit one after another until `action` finishes.
 pub fn visit_during(users: &mut [User], frontend: u16, action: impl FnOnce() + Send) {
     crate::priority::raise();
     std::thread::scope(|scope| {

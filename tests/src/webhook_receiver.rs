@@ -1,4 +1,4 @@
-//! Receiver of webhooks, which remembers what it got.
+//! Fake webhook endpoint that records the requests it receives, and can be told to reject some.
 
 use std::net::{IpAddr, TcpListener};
 use std::sync::{Arc, Mutex};
@@ -14,11 +14,8 @@ use crate::mesh::wait;
 /// Request that the receiver has accepted.
 #[derive(Clone, Debug)]
 pub struct WebhookRequest {
-    /// Path of the request.
     pub path: String,
-    /// Headers of the request.
     pub headers: HeaderMap,
-    /// Body of the request.
     pub body: Value,
 }
 
@@ -31,24 +28,22 @@ struct State {
     attempts: Vec<(String, String, Instant)>,
 }
 
-/// Answer to the requests for a path whose body contains a text.
+/// Rejects the requests for `path` whose body contains `text`.
 #[derive(Clone, Copy)]
 pub struct RejectionRule {
-    /// Path of these requests.
     pub path: &'static str,
-    /// Text in their bodies.
+    /// Text that the request body must contain.
     pub text: &'static str,
-    /// Status of the answer.
     pub status: u16,
-    /// Body of the answer.
+    /// Body of the response.
     pub reason: &'static str,
-    /// Seconds that the answer names in `Retry-After`. Such a refusal happens once.
+    /// Seconds for the `Retry-After` header. If set, the rule applies only once.
     pub retry_after: Option<u64>,
 }
 
 /// HTTP server that ends when this value is dropped.
 pub struct WebhookReceiver {
-    /// Address without a path.
+    /// Base URL, without a path.
     pub address: String,
     state: Arc<Mutex<State>>,
     _runtime: tokio::runtime::Runtime,
@@ -103,12 +98,13 @@ impl WebhookReceiver {
         self.state.lock().unwrap().is_down = is_down;
     }
 
-    /// Answers some requests with a failure from now on.
+    /// Adds a rule that applies to all later requests.
     pub fn reject(&self, rule: RejectionRule) {
         self.state.lock().unwrap().rules.push(rule);
     }
 
-    /// Returns the times of the requests for `path` whose body contains `text`, also of the refused ones.
+    /// Returns the times of all requests for `path` whose body contains `text`, including rejected
+    /// ones.
     pub fn attempts(&self, path: &str, text: &str) -> Vec<Instant> {
         let all = &self.state.lock().unwrap().attempts;
         all.iter()
@@ -117,7 +113,7 @@ impl WebhookReceiver {
             .collect()
     }
 
-    /// Returns the requests for `path` whose body contains `text`.
+    /// Returns the accepted requests for `path` whose body contains `text`.
     pub fn received(&self, path: &str, text: &str) -> Vec<WebhookRequest> {
         let all = self.state.lock().unwrap().received.clone();
         all.into_iter()
@@ -125,7 +121,7 @@ impl WebhookReceiver {
             .collect()
     }
 
-    /// Waits for the first such request.
+    /// Waits for the first accepted request for `path` whose body contains `text`.
     #[track_caller]
     pub fn wait_for(&self, path: &str, text: &str) -> WebhookRequest {
         wait(&format!("a notification with {text}"), || {

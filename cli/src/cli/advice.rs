@@ -1,5 +1,8 @@
-//! Fixes in the reasons of rollouts and refusals. Members of all versions store and send these as text, so the parser of the command
-//! line decodes the commands in them.
+//! Rewrites the commands that a message suggests, so that they work on the user's machine.
+//!
+//! A rollout's reason may say `baton rollout abort -g web`, while a user on a laptop has to add
+//! `--mesh` or `--ssh`. Members of all versions store and send such messages as plain text, so this
+//! module finds the commands with the command-line parser.
 
 use baton_api::fix::{Fix, ShellContext};
 use baton_base::collect::CollectTree as _;
@@ -9,11 +12,11 @@ use super::Cli;
 use super::location::CommandLocation;
 use crate::laptop::relay;
 
-/// Words of a command, and commands of a text, that are decoded.
+/// Limits on how much is parsed: the words of one command, and the commands of one message.
 const WORDS_MAX: usize = 8;
 const COMMANDS_MAX: usize = 8;
 
-/// Returns a text of the mesh with its commands as the person can type them.
+/// Returns a message from the mesh, with its commands rewritten as this user has to type them.
 pub fn adapt_to_user(text: &str) -> String {
     rewrite_commands(text, relay::shell_context())
 }
@@ -37,7 +40,8 @@ fn rewrite_commands(text: &str, context: &ShellContext) -> String {
     result + &text[done..]
 }
 
-/// Returns the shortest command with which `text` begins, and its bytes. Further arguments stay as they are.
+/// Parses the shortest valid command at the start of `text`, and returns it with its length in
+/// bytes. Further arguments stay as they are.
 fn parse_command(before: &str, text: &str, context: &ShellContext) -> Option<(Fix, usize)> {
     let line = text
         .split([',', ';', ')', '`', '\'', '"', '\n'])
@@ -51,7 +55,7 @@ fn parse_command(before: &str, text: &str, context: &ShellContext) -> Option<(Fi
             before.rsplit([' ', ',', ':']).find(|name| context.servers.contains_key(*name))?;
         return Some((Fix::start_unit(unit).on(server), words[..3].join(" ").len()));
     }
-    // This one is worded already.
+    // A command that starts with an option is already rewritten.
     if words.get(1)?.starts_with('-') {
         return None;
     }
@@ -64,7 +68,8 @@ fn parse_command(before: &str, text: &str, context: &ShellContext) -> Option<(Fi
             let named = sentence
                 .rmatch_indices("on ")
                 .filter_map(|(at, lead)| sentence[at + lead.len()..].split([':', ',']).next());
-            // As in "lb1: its file is wrong. Run there: baton …". A machine that is to join is none of these.
+            // The server can also be a prefix, as in "lb1: its file is wrong. Run there: baton …".
+            // This does not apply to `join`, which runs on a machine that is not a member yet.
             let subjects = before
                 .rsplit(' ')
                 .filter_map(|word| word.strip_suffix(':'))

@@ -1,11 +1,12 @@
-//! Texts of `baton --help` and `baton help --all`. clap has no headings for commands, so this lists them itself.
+//! Output of `baton --help` and `baton help --all`. clap cannot group commands under headings, so
+//! this module builds the lists itself.
 
 use std::fmt::Write as _;
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use clap::Command;
 
-/// Commands of the first screen, which has 24 lines of 80 characters.
+/// Commands that `baton --help` lists. That help must fit on one screen of 80 by 24 characters.
 const SHORT_HELP_COMMANDS: [(&str, &[(&str, &str)]); 2] = [
     (
         "Every day",
@@ -33,7 +34,7 @@ const SHORT_HELP_COMMANDS: [(&str, &[(&str, &str)]); 2] = [
     ),
 ];
 
-/// Headings, each with its commands. The daily ones come first.
+/// Headings of `baton help --all`, each with its commands.
 pub const HEADINGS: [(&str, &str); 6] = [
     ("Every day", "deploy rollback plan status logs restart env run guard drain return doctor top"),
     ("Parts of a mesh", "rollout release group server key token follow task job gate permit lb"),
@@ -43,7 +44,8 @@ pub const HEADINGS: [(&str, &str); 6] = [
     ("Shell", "completions man"),
 ];
 
-/// Answers `baton help --all`, if that was typed. The `help` of clap takes no option.
+/// Handles `baton help --all`, which clap cannot do because its `help` takes no options. Returns
+/// `None` for any other command line.
 pub fn show_all(command: impl FnOnce() -> Command) -> Option<CommandResult> {
     let args = Vec::from_iter(std::env::args_os().skip(1));
     let [help, all] = args.as_slice() else { return None };

@@ -1,4 +1,4 @@
-//! Place at which each command runs.
+//! Decides where each command runs: on this machine, on a server, or partly on both.
 
 use baton_api::exit::CommandError;
 
@@ -7,23 +7,24 @@ use crate::commands::{config, env, group, key, level, release, rollout, server};
 use crate::laptop::relay::RelayInput;
 use crate::options::global::GlobalOptions;
 
-/// Place of a command that is typed on a laptop. On a server, all commands run there.
+/// Where a command runs if it is typed on a laptop. A command that is typed on a server always runs
+/// there.
 #[derive(Debug)]
 pub enum CommandLocation {
-    /// This machine, whatever it remembers.
+    /// On this machine, even if it has saved servers.
     Local(LocalRequirement),
-    /// The command has work on both machines, or chooses its server itself.
+    /// The command works on both machines, or chooses its server itself.
     Split(LocalRequirement),
-    /// The first server that answers.
+    /// On the first server that responds.
     AnyServer(RelayInput),
-    /// The server of `--ssh`, because the command is about the machine on which it runs.
+    /// On the server that `--ssh` names, because the command affects the machine on which it runs.
     NamedServer(RelayInput),
 }
 
-/// Need of a command that no laptop passes on.
+/// What a command requires when it is not relayed to a server.
 #[derive(Debug)]
 pub enum LocalRequirement {
-    /// The node of this machine, for which `--remote` is no substitute.
+    /// A node on this machine. `--remote` cannot replace it.
     Node,
     Nothing,
 }
@@ -38,8 +39,9 @@ impl CommandLocation {
 }
 
 impl Command {
-    /// Returns whether the command works with the key in `BATON_KEY`, through a server of `--remote`. Only a deployment prefers that to
-    /// the logins of a laptop, which can do more.
+    /// Returns whether the command authenticates with `BATON_KEY` at a server of `--remote`. If a
+    /// laptop has ssh logins as well, only `deploy` and `plan` prefer the key, because the logins
+    /// can do more.
     pub(super) fn uses_key(&self, globals: &GlobalOptions) -> bool {
         use rollout::RolloutSubcommand::{Override, Pause, Resume};
         match self {
@@ -53,7 +55,8 @@ impl Command {
         }
     }
 
-    /// Refuses a command that would work on this machine as on a server. For a program that has no daemon.
+    /// Rejects a command that would treat this machine as a server. Used in builds that have no
+    /// daemon.
     pub(super) fn check_without_daemon(&self, globals: &GlobalOptions) -> Result<(), CommandError> {
         const NEEDS_SERVER_MESSAGE: &str =
             "this command needs a Linux server, and this baton is only for laptops";
@@ -74,8 +77,9 @@ impl Command {
         Err(CommandError::refused(format!("{NEEDS_SERVER_MESSAGE}. {advice}")))
     }
 
-    /// Returns the place. A command gets the laptop's standard input only if it reads a secret or runs a person's command: a script may
-    /// read its own lines from there.
+    /// Returns where the command runs. A relayed command gets the laptop's standard input only if
+    /// it reads a secret or runs a user's command. Otherwise it could consume a script that the
+    /// shell is reading from standard input.
     #[deny(clippy::wildcard_enum_match_arm)] // a new command must not run as root on some server by default
     pub(super) fn location(&self) -> CommandLocation {
         use CommandLocation::{AnyServer, Local, NamedServer, Split};

@@ -1,4 +1,4 @@
-//! Command line: defines the commands, and runs them.
+//! Defines the commands, and dispatches each one: locally, or from a laptop to a server over ssh.
 
 pub mod advice;
 mod help;
@@ -39,7 +39,7 @@ pub struct Cli {
     command: Command,
 }
 
-/// Time in which the daemon's background tasks must end.
+/// Time that the daemon's background tasks get to finish.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
@@ -192,7 +192,8 @@ pub fn run() -> ExitCode {
     let code = joined
         .unwrap_or_else(|panic| Err(CommandError::error(panic)))
         .unwrap_or_else(report_failure);
-    // Tasks that still block must not keep the program from ending. The daemon also kills the commands that it runs.
+    // Blocked tasks must not keep the process from exiting. In the daemon, the shutdown also kills
+    // the commands that it runs.
     runtime.shutdown_timeout(if is_daemon { SHUTDOWN_TIMEOUT } else { Duration::ZERO });
     code
 }
@@ -204,6 +205,7 @@ fn report_failure(failed: CommandError) -> ExitCode {
     failed.exit.into()
 }
 
+/// Runs the command on this machine, or relays it to a server.
 async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandError> {
     tokio::spawn(relay::exit_on_disconnect());
     if let Command::Env(command) = &command {
@@ -247,7 +249,8 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
                 Command::Server(server::Arguments {
                     command: Some(server::ServerSubcommand::Remove { node, .. }),
                 }) => laptop.update_project(|project| project.forget(node.as_str()))?,
-                // Only this server can let new ones in now.
+                // After a recovery, only this server can admit new members, so commands must try it
+                // first.
                 Command::Recover(_) => laptop
                     .update_project(|project| project.insert_entry(0, server.login.clone()))?,
                 _ => {}
@@ -268,11 +271,11 @@ async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandE
     }
     let globals = &shared;
     let outcome = match command {
-        // The demo has exit codes of its own, as it checks whether baton keeps its promises.
+        // The demo has its own exit codes, because it checks whether baton's guarantees hold.
         Command::Demo(arguments) => return Ok(demo::run(arguments, globals.output).await),
         Command::DemoService(arguments) => return Ok(demo::service::run(arguments).await),
         Command::DemoReaper(arguments) => return Ok(demo::reaper::run(&arguments)),
-        // These two end with the exit code of their command.
+        // These two exit with the code of the user's command.
         Command::Guard(arguments) => return guard::run(globals, arguments).await,
         Command::Run(arguments) => return run::run(globals, arguments).await,
         Command::Deploy(arguments) => deploy::run(globals, arguments).await,

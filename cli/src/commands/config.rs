@@ -1,4 +1,5 @@
-//! `baton config`: explains the two configuration files, and changes that of the daemon.
+//! `baton config`: prints examples of `node.toml` and `baton.toml`, edits `node.toml`, and reloads
+//! the daemon.
 
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
@@ -15,13 +16,14 @@ use serde_json::json;
 use crate::options::global::GlobalOptions;
 use crate::terminal::output::{print_done, print_line};
 
-/// Time for which a reload is awaited. systemd waits for 90 s.
+/// Shorter than the 90 s for which systemd waits for a reload.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(80);
 
-/// Keys that count only when a server joins, or by which commands find its daemon.
+/// Keys that cannot be changed here: they are only read when a server joins, or commands use them
+/// to find the daemon.
 const IMMUTABLE_KEYS: [&str; 5] = ["name", "witness", "data_dir", "run_dir", "api_socket"];
 
-/// Words of the error for a value of the wrong type.
+/// Substring that identifies the error message for a value of the wrong type.
 const TYPE_ERROR_MARKER: &str = ", and must be ";
 
 /// Subcommands of `baton config`.
@@ -137,7 +139,8 @@ async fn set(
     let new = apply_edit(&old, key, value)
         .map_err(|reason| CommandError::refused(format!("{reason}\nNothing was changed")))?;
     writer.write(&path, &baton_files::text_file::encode(&new)).map_err(failed)?;
-    // Only the daemon knows, for example, that a port is taken. Its next start would fail with that file.
+    // Some errors, such as a port that is in use, only show when the daemon reloads. Restore the
+    // old file, or the next start of the daemon would fail.
     if let Err(reload_error) = reload(globals).await {
         file::replace(&path, &old).map_err(failed)?;
         return Err(reload_error);
@@ -155,7 +158,8 @@ async fn set(
     Ok(())
 }
 
-/// Returns the new text of the file, if a daemon accepts it.
+/// Returns the text of `node.toml` with `key` set or removed. Fails if a daemon would reject the
+/// result.
 fn apply_edit(old: &str, key: &str, value: Option<&str>) -> Result<String, String> {
     if IMMUTABLE_KEYS.contains(&key) {
         return Err(format!(
@@ -172,13 +176,14 @@ fn apply_edit(old: &str, key: &str, value: Option<&str>) -> Result<String, Strin
     };
     let candidates =
         texts.into_iter().map(|text| Config::from_text(&text).map(|config| (text, config)));
-    // The error for the type that the key takes says most.
+    // The value is tried as several TOML types. Prefer one that parses, and then an error that is
+    // not merely about the type.
     let best = candidates.min_by_key(|result| {
         result.as_ref().err().map(|reason| reason.contains(TYPE_ERROR_MARKER))
     });
     let (text, new) = best.ok_or("no value")??;
     if let Ok(old) = Config::from_text(old) {
-        // A slip in the name of a group would create that group.
+        // A typo in a group name would create a new group.
         if !old.groups.keys().eq(new.groups.keys()) {
             return Err("this would change the groups of the server. Check the name of the group: baton group list".to_owned());
         }
@@ -189,10 +194,11 @@ fn apply_edit(old: &str, key: &str, value: Option<&str>) -> Result<String, Strin
     Ok(text)
 }
 
-/// Reloads the daemon, and waits until it answers again.
+/// Reloads the daemon, and waits until it responds again.
 async fn reload(globals: &GlobalOptions) -> Result<(), CommandError> {
     let (client, socket) = (globals.client(), globals.client_context().socket);
-    // Each daemon makes its socket anew.
+    // The daemon recreates its socket on each start, so a new modification time shows that it has
+    // reloaded.
     let socket_mtime = || socket.metadata().and_then(|it| it.modified()).ok();
     client.nodes().await?;
     let (before, deadline) = (socket_mtime(), Instant::now() + RELOAD_TIMEOUT);

@@ -1,4 +1,4 @@
-//! `baton connect`: remembers the servers of a project.
+//! `baton connect`: records which servers the commands in a project directory are relayed to.
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_base::id::MeshName;
@@ -35,7 +35,8 @@ pub fn run(globals: &GlobalOptions, Arguments { servers, forget }: Arguments) ->
             )
         })?,
         false => {
-            // The names of another mesh must not lead to its servers.
+            // Keep the stored logins only if all named servers are among them. Otherwise a name
+            // could resolve to a server of another mesh.
             let known = projects::find(mesh)?
                 .map(|(_, it)| it)
                 .filter(|known| servers.iter().all(|it| known.known_login(it).is_some()));
@@ -77,7 +78,8 @@ pub fn run(globals: &GlobalOptions, Arguments { servers, forget }: Arguments) ->
     Ok(Exit::Done)
 }
 
-/// Checks that the servers which answer are in one mesh, and returns its name. Otherwise a command would go to another mesh whenever the first is down.
+/// Checks that all reachable servers are in the same mesh, and returns its name. Otherwise a
+/// command could go to another mesh whenever the first server is down.
 fn check_same_mesh(project: &Project) -> Result<MeshName, CommandError> {
     let (mut first, mut unreachable) = (None, Vec::new());
     for login in &project.entries {

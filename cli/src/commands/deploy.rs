@@ -1,4 +1,5 @@
-//! `baton deploy` and `baton plan`.
+//! `baton deploy` rolls out a release, and `baton plan` shows what that rollout would do. Both take
+//! the same arguments.
 
 use std::time::Duration;
 
@@ -96,7 +97,8 @@ impl Arguments {
     }
 
     fn input(&self) -> Result<Input, CommandError> {
-        // A laptop has looked at its own files.
+        // The laptop has already inspected its files, so a relayed command gets either an upload or
+        // the name of a release.
         if relay::is_relayed() {
             return Ok(relay::upload_id()
                 .map_or_else(|| Input::Release(self.source().to_owned()), Input::Upload));
@@ -108,7 +110,8 @@ impl Arguments {
         Input::parse(self.source(), asset, image, builds)
     }
 
-    /// Returns the service by which the group is found. Files from elsewhere do not belong to the present project.
+    /// Returns the service name that selects the default group. For files, it comes from their own
+    /// directory and not from the current project.
     fn service_for(&self, input: &Input) -> Option<ServiceName> {
         self.service.clone().or_else(|| match input {
             Input::Files(_) => service_of(input.directory()?),
@@ -167,7 +170,6 @@ impl Arguments {
     }
 }
 
-/// `baton deploy`.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let input = arguments.input()?;
     if let Some(laptop) = &globals.laptop {
@@ -180,7 +182,6 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
         .await
 }
 
-/// `baton plan`.
 pub async fn run_plan(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let input = arguments.input()?;
     if let Some(laptop) = &globals.laptop {

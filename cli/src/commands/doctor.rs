@@ -1,4 +1,4 @@
-//! `baton doctor`: finds common mistakes, and names the command that corrects each.
+//! `baton doctor`: finds common mistakes, and prints the command that fixes each.
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::problems::ProblemKind;
@@ -22,7 +22,8 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
     Ok(if report.well { Exit::Done } else { Exit::Paused })
 }
 
-/// Lets a server examine the mesh, and asks for each site from here.
+/// Runs `baton doctor` on a server, and then requests each site from the laptop, to see it as a
+/// visitor does.
 async fn examine_from_laptop(laptop: &Laptop) -> Result<DoctorReport, CommandError> {
     let server = laptop.connect()?;
     let output = server.run(

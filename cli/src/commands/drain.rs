@@ -53,7 +53,6 @@ pub struct ReturnArguments {
     timeout: Duration,
 }
 
-/// Takes a server out of service.
 pub async fn run(globals: &GlobalOptions, arguments: DrainArguments) -> CommandResult {
     let DrainArguments { node, reason, timeout } = arguments;
     let mut signals = Signals::catch()?;
@@ -62,7 +61,8 @@ pub async fn run(globals: &GlobalOptions, arguments: DrainArguments) -> CommandR
             .await;
     let (id, is_repeated) = match requested {
         Err(failed) if failed.exit == Exit::Conflict => {
-            // Another person's work is no reason to begin one's own: that person may return the server at any time.
+            // Reuse only this user's own request. Another admin may return the server at any time,
+            // so their drain cannot be relied on.
             let earlier = globals.client().status().await?.maintenance.into_iter().find(|open| {
                 (open.node.as_str(), &open.work, &open.person)
                     == (node.as_str(), &reason, &user_name())
@@ -97,7 +97,6 @@ pub async fn run(globals: &GlobalOptions, arguments: DrainArguments) -> CommandR
     }
 }
 
-/// Brings a server back into service.
 pub async fn run_return(globals: &GlobalOptions, arguments: ReturnArguments) -> CommandResult {
     let ReturnArguments { node, timeout } = arguments;
     let mut signals = Signals::catch()?;

@@ -1,4 +1,4 @@
-//! `baton env`: the variables and secrets of a group.
+//! `baton env`: sets, imports and lists the environment variables and secrets of a group.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -31,10 +31,9 @@ use crate::provision::settings::{SettingsRolloutOptions, fetch_group};
 use crate::terminal::output::{eprint_line, show, table, yes_or_no};
 use crate::terminal::prompt::prompt_secret;
 
-/// Largest file to import, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Warnings about a file that are printed.
+/// Further warnings about an imported file are only counted.
 const WARNINGS_MAX: usize = 20;
 
 /// Subcommands of `baton env`.
@@ -124,7 +123,8 @@ fn parse_scope(text: &str) -> Result<VariableScope, String> {
 }
 
 impl EnvSubcommand {
-    /// Refuses arguments that may be a value. A laptop does this before `sudo` on a server writes them into its log.
+    /// Rejects arguments that may be a secret value. A laptop checks this before it relays the
+    /// command, because `sudo` on the server logs all arguments.
     pub fn check_arguments(&self) -> Result<(), CommandError> {
         match self {
             Self::Set { names, .. } if names.len() > 1 && !std::io::stdin().is_terminal() => {
@@ -169,7 +169,8 @@ impl SetOptions {
     ) -> Result<SettingsRequest, CommandError> {
         let variables =
             values.into_iter().map(|(name, value)| (name, Some(Secret(value)))).collect_map();
-        // The daemon checks this, too, but would not even read a request of megabytes.
+        // The daemon also checks the size, but it would not read a request of several megabytes far
+        // enough to do so.
         check_size(&BTreeMap::new(), &variables)
             .map_err(|reason| CommandError::refused(format!("{reason}. Nothing was changed")))?;
         let (build, build_only) =
@@ -183,7 +184,8 @@ impl SetOptions {
         })
     }
 
-    /// Sets the variables of an archive, each for those who got it in the old mesh. Only the last step starts a rollout.
+    /// Sets the variables of an archive, each with the scope (service, builds or both) that it had
+    /// in the old mesh. Only the last request starts a rollout.
     async fn restore(
         &self,
         globals: &GlobalOptions,
@@ -205,7 +207,6 @@ impl SetOptions {
     }
 }
 
-/// Changes or lists variables.
 pub async fn run(globals: &GlobalOptions, command: EnvSubcommand) -> CommandResult {
     let client = globals.client();
     match command {
@@ -286,7 +287,8 @@ pub async fn run(globals: &GlobalOptions, command: EnvSubcommand) -> CommandResu
     }
 }
 
-/// Lets a server import. A file with values goes there as standard input, so that no disk gets it.
+/// Relays the import to a server. A file with values is sent as standard input, so that it is never
+/// written to the server's disk.
 async fn import_from_laptop(
     globals: &GlobalOptions,
     laptop: &Laptop,
@@ -317,7 +319,8 @@ fn check_names(names: &[String]) -> Result<(), CommandError> {
     names.iter().try_for_each(|it| check_name(it)).map_err(CommandError::refused)
 }
 
-/// Reads the value of each name from the terminal, or that of the only one from standard input.
+/// Prompts for each value at a terminal. Without a terminal, reads the value of the single name
+/// from standard input.
 fn read_values(names: Vec<String>) -> Result<BTreeMap<String, String>, CommandError> {
     let [name] = match <[String; 1]>::try_from(names.clone()) {
         Ok(only) if !std::io::stdin().is_terminal() => only,
@@ -344,7 +347,8 @@ fn read_values(names: Vec<String>) -> Result<BTreeMap<String, String>, CommandEr
             "the value of {name} is not text in UTF-8: encode it, for example with base64"
         ))
     })?;
-    // A command that has failed before the pipe looks like this, and must not wipe a secret.
+    // Empty input may come from a failed command earlier in the pipeline, which must not erase a
+    // secret.
     if value.is_empty() {
         return Err(CommandError::refused(format!(
             "standard input is empty. For an empty value: echo {name}= | baton env import"
@@ -404,7 +408,8 @@ fn read_env_file(
     })
 }
 
-/// Returns the values of an archive by those who got them, with the changes that were waiting for a deployment.
+/// Decrypts the variables of `group` in an archive, and groups them by scope. Includes the changes
+/// that were waiting for a deployment.
 fn read_archive(
     globals: &GlobalOptions,
     file: &Path,

@@ -12,10 +12,9 @@ use http_body_util::BodyExt as _;
 use crate::options::global::GlobalOptions;
 use crate::terminal::output::{OutputFormat, eprint_line, printable, single_line};
 
-/// How long the daemon may be away, as during its upgrade.
+/// How long to keep reconnecting while the daemon is down, for example during an upgrade.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause before the stream is resumed.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// Show the latest events: rollouts, maintenance, and servers that were lost.
@@ -58,7 +57,6 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     }
 }
 
-/// End of a stream.
 enum StreamEnd {
     OutputClosed,
     DaemonGone,
@@ -85,7 +83,7 @@ async fn follow(globals: &GlobalOptions, last: &mut EventId) -> Result<StreamEnd
     Ok(StreamEnd::DaemonGone)
 }
 
-/// Prints an event, and returns whether anybody still reads.
+/// Prints an event. Returns `false` if standard output is closed.
 fn print(format: OutputFormat, numbered: &NumberedEvent) -> bool {
     let line = match format {
         OutputFormat::Json => serde_json::to_string(numbered).unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! `baton export`: writes the mesh to an archive.
+//! `baton export`: writes a backup of the mesh (its state and kept releases) to one archive.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use crate::ssh::SshSession;
 use crate::terminal::output::{OutputFormat, eprint_line, print_done};
 use crate::views::transfer;
 
-/// Time without progress after which a release counts as one that no server has.
+/// A release whose download makes no progress for this long is treated as unavailable.
 const FETCH_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Write the groups, policies, history, audit log and kept releases of the mesh to one archive.
@@ -35,7 +35,7 @@ pub struct Arguments {
     file: PathBuf,
 }
 
-/// Content of an archive.
+/// What was written to the archive. `missing` lists the releases that no server could provide.
 #[derive(Serialize, Deserialize)]
 struct ExportSummary {
     #[serde(skip_deserializing)]
@@ -78,7 +78,7 @@ pub async fn run(globals: &GlobalOptions, Arguments { file }: Arguments) -> Comm
     Ok(Exit::Done)
 }
 
-/// Lets a server write the archive.
+/// Runs the export on `server`, and writes its output to `handle`.
 fn download(server: &SshSession, handle: File) -> Result<ExportSummary, CommandError> {
     let result = download_from(
         server,
@@ -127,7 +127,8 @@ async fn write_archive(
                 })?;
                 included.push(name);
             }
-            // A full disk may have cost an earlier release its place. The present one must not be missing from a backup.
+            // An older release may have been evicted from a full disk, which is only a warning. A
+            // backup without the release in service is an error.
             Err(failed) if failed.exit == Exit::TimedOut && !is_in_service(&export, release) => {
                 eprint_line(&format!(
                     "warning: no server offers {name}, so the archive lacks its files"

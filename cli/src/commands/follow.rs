@@ -86,7 +86,8 @@ enum Command {
     Remove(RemoveArguments),
 }
 
-/// Follows a source here, or installs a systemd unit that does.
+/// Installs a systemd unit that follows the source, or follows it in this process with
+/// `--foreground`.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let Arguments {
         command,
@@ -110,7 +111,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     if after.as_ref() == Some(&group) {
         return Err(CommandError::refused("--after needs another group than -g"));
     }
-    // The unit runs in another directory.
+    // The path must be absolute, because the systemd unit has another working directory.
     let token_file = token_file.map(|path| absolute(&path.to_string_lossy())).transpose()?;
     let settings = FollowSettings {
         source,
@@ -138,7 +139,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     Ok(Exit::Done)
 }
 
-/// Stops and removes the unit.
+/// Stops and removes the follower's systemd unit.
 pub async fn remove(
     globals: &GlobalOptions,
     RemoveArguments { group }: RemoveArguments,

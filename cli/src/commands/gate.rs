@@ -1,4 +1,4 @@
-//! `baton gate`: measures a gate once, to try its configuration.
+//! `baton gate`: measures a gate once, so that its configuration can be tested without a rollout.
 
 use baton_api::exit::{CommandResult, Exit};
 use baton_api::view::GateState;
@@ -23,7 +23,6 @@ pub struct Arguments {
     group: GroupOption,
 }
 
-/// Measures the gate.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let Arguments { gate, group } = arguments;
     let group = group.resolve(&globals.client()).await?;

@@ -1,4 +1,7 @@
-//! `baton import`: founds a new mesh from an archive.
+//! `baton import`: founds a new mesh from an archive that `baton export` has written.
+//!
+//! The new mesh has a new root key, so it signs the releases again. It signs only those that the
+//! admin confirms.
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
@@ -102,7 +105,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     Ok(Exit::Done)
 }
 
-/// Lists the releases, and returns those that the person confirms.
+/// Lists the releases of the archive, and returns those that the admin confirms, with `--confirm`
+/// or at a prompt.
 fn confirm_releases(
     releases: &[ArchivedRelease],
     named: &[String],
@@ -139,7 +143,9 @@ fn confirm_releases(
         .map_err(|reason| CommandError::refused(format!("{reason}; nothing was changed")))
 }
 
-/// Returns the releases that are named. Anybody who can change the archive can choose a name, so one in doubt needs its id.
+/// Resolves the arguments of `--confirm` to releases. Anyone who can modify the archive can choose
+/// the names in it, so a release with an ambiguous name or without a valid signature must be given
+/// by its id.
 fn select_releases(
     releases: &[ArchivedRelease],
     named: &[String],
@@ -169,7 +175,7 @@ fn select_releases(
     Ok(chosen)
 }
 
-/// Describes the groups that do not go on as they were.
+/// Returns a warning for each way in which the import changes a group.
 fn describe_changes(old: &ClusterState, confirmed: &BTreeSet<ReleaseId>) -> Vec<String> {
     let mut changes = Vec::new();
     for (name, group) in old.groups() {

@@ -1,4 +1,4 @@
-//! `baton init`: founds a mesh.
+//! `baton init`: founds (creates) a mesh, and sets up further servers over ssh.
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_base::id::{MeshName, NodeId};
@@ -93,13 +93,15 @@ fn may_found_here(globals: &GlobalOptions) -> bool {
         || rustix::fs::access(&globals.data_dir, rustix::fs::Access::WRITE_OK).is_ok()
 }
 
-/// Returns whether this machine is a laptop. A person who has logged in over ssh may be on a server, and have forgotten `sudo`.
+/// Returns whether this machine is a laptop, which stays outside the mesh. Asks a user who is
+/// logged in over ssh, because they may be on a server and have forgotten `sudo`.
 fn is_laptop(globals: &GlobalOptions) -> Result<bool, CommandError> {
     if !CAN_SERVE {
         return Ok(true);
     }
     let question = "You are not root, so this machine stays outside the mesh. Go on?";
-    // Root on a laptop, as in the container of a CI job, must not found a second mesh on that machine.
+    // Root on a laptop, as in the container of a CI job, must not found a second mesh on that
+    // machine.
     if !globals.targets_local_node()
         && projects::find(globals.mesh.as_ref())?.is_some()
         && !globals.data_dir.join("mesh").exists()
@@ -117,7 +119,6 @@ fn is_laptop(globals: &GlobalOptions) -> Result<bool, CommandError> {
     }
 }
 
-/// Returns whether the daemon answers.
 async fn daemon_responds(globals: &GlobalOptions) -> bool {
     globals.client().status().await.is_ok()
 }
@@ -143,7 +144,8 @@ fn is_founded(globals: &GlobalOptions, name: &MeshName) -> Result<bool, CommandE
     Ok(true)
 }
 
-/// Creates the keys and the mesh file, and starts the daemon. Returns whether it runs.
+/// Creates the keys and the mesh file, and starts the daemon. Returns whether the daemon is
+/// running.
 async fn found_mesh(globals: &GlobalOptions, name: MeshName) -> Result<bool, CommandError> {
     let dir = &globals.data_dir;
     let node = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
@@ -162,7 +164,7 @@ async fn found_mesh(globals: &GlobalOptions, name: MeshName) -> Result<bool, Com
         );
         return Err(CommandError::refused(text));
     }
-    // An import that was interrupted must not make this mesh one with its state.
+    // Otherwise the new mesh would inherit the state that an interrupted import has left.
     if restore::has_inherited_state(dir) {
         return Err(CommandError::refused("an import was interrupted here: repeat baton import"));
     }

@@ -1,4 +1,5 @@
-//! `baton install` and `baton package`: this program as a package of the system.
+//! `baton install` installs the running binary as a system package. `baton package` writes such
+//! packages to files.
 
 use std::path::PathBuf;
 

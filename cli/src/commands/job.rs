@@ -30,7 +30,6 @@ pub enum JobSubcommand {
     },
 }
 
-/// Lists the jobs, or shows one.
 pub async fn run(globals: &GlobalOptions, command: JobSubcommand) -> CommandResult {
     let client = globals.client();
     let mut jobs = client.jobs().await?;

@@ -1,4 +1,5 @@
-//! `baton join`: takes a token, starts the daemon, and waits until the mesh has admitted this server.
+//! `baton join`: takes a token, starts the daemon, and waits until the mesh has admitted this
+//! server.
 
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
@@ -46,7 +47,8 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Returns the command of a laptop. A token among its words goes as input instead, which `sudo` does not log.
+    /// Builds the command that a laptop relays to the server. A token in the arguments is sent as
+    /// standard input instead, which `sudo` does not log.
     pub fn relay(&self, feed: RelayInput) -> Result<RelayedCommand, CommandError> {
         let relay = RelayedCommand::from_command_line()?;
         Ok(match &self.token {

@@ -1,4 +1,4 @@
-//! `baton key`: keys that sign releases and orders, and their rights.
+//! `baton key`: manages the keys that sign releases and operator commands, and their rights.
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
@@ -94,7 +94,6 @@ pub enum KeySubcommand {
     Use,
 }
 
-/// Runs a command about signing keys.
 pub async fn run(globals: &GlobalOptions, command: KeySubcommand) -> CommandResult {
     match command {
         KeySubcommand::New { services, all_services: false, deployments, .. }
@@ -147,7 +146,8 @@ fn scope<T: Ord>(names: Vec<T>, all: bool) -> Scope<T> {
     if all { Scope::All } else { Scope::Only(names.into_iter().collect_set()) }
 }
 
-/// Warns of each group that the mesh lacks. That is no error, because a key may be made before its group.
+/// Warns about each group that does not exist. This is not an error, because a key may be created
+/// before its group.
 async fn warn_of_unknown_groups(
     globals: &GlobalOptions,
     named: BTreeSet<&GroupName>,
@@ -166,7 +166,8 @@ async fn warn_of_unknown_groups(
     Ok(())
 }
 
-/// Returns the permissions of a new key that deploys: the `named` ones, and that of each such key.
+/// Returns the permissions of a new deploy key: the `named` ones, plus the defaults if the level of
+/// the mesh supports them.
 async fn deploy_permissions(
     globals: &GlobalOptions,
     mut named: BTreeSet<Permission>,
@@ -285,7 +286,8 @@ async fn revoke(globals: &GlobalOptions, name_or_id: &str) -> CommandResult {
     Ok(Exit::Done)
 }
 
-/// Stores the key from standard input, so that it appears in no list of processes and no shell history.
+/// Stores a signing key on this server. The key is read from standard input, to keep it out of the
+/// process list and the shell history.
 async fn store(globals: &GlobalOptions) -> CommandResult {
     let (dir, mesh) = (&globals.data_dir, keys::local_mesh(&globals.client_context())?);
     if std::io::stdin().is_terminal() {

@@ -1,4 +1,4 @@
-//! `baton lb`: the configuration of the load balancer in front of a group.
+//! `baton lb`: prints, compares or applies the load balancer configuration for a group.
 
 use std::path::PathBuf;
 
@@ -81,7 +81,6 @@ pub struct HaproxyArguments {
     reload: String,
 }
 
-/// Prints, compares or applies the configuration.
 pub async fn run(globals: &GlobalOptions, command: LbSubcommand) -> CommandResult {
     match command {
         LbSubcommand::Haproxy(arguments) => run_haproxy(globals, arguments).await,

@@ -19,10 +19,11 @@ use crate::terminal::output::print_done;
 use crate::terminal::signals::Signals;
 use crate::views::leftover_data::warning;
 
-/// Words by which every status names the maintenance.
+/// Reason for the maintenance, as `baton status` shows it.
 const MAINTENANCE_REASON: &str = "leaves the mesh";
 
-/// Attempts to get the order into the log. A leader that leaves is replaced first, which can outlast one.
+/// Attempts to commit the leave command. If this server is the leader, another one must take over
+/// first, which can take longer than one attempt.
 const ATTEMPTS_MAX: usize = 3;
 
 /// Drain this server and take it out of the mesh, before its machine is deleted.
@@ -38,7 +39,6 @@ pub struct Arguments {
     timeout: Duration,
 }
 
-/// Takes this server out of the mesh.
 pub async fn run(globals: &GlobalOptions, Arguments { timeout }: Arguments) -> CommandResult {
     let client = globals.client();
     let status = client.status().await?;
@@ -57,7 +57,7 @@ pub async fn run(globals: &GlobalOptions, Arguments { timeout }: Arguments) -> C
         )));
     }
     let mut signals = Signals::catch()?;
-    // An earlier command may have been killed.
+    // Reuse the maintenance request of an earlier `baton leave` that was killed.
     let earlier =
         status.maintenance.iter().find(|it| it.node == server && it.work == MAINTENANCE_REASON);
     let id = match earlier {

@@ -1,4 +1,5 @@
-//! `baton level`: shows or raises the level of the mesh.
+//! `baton level`: shows or raises the level of the mesh, which is the version of the formats and
+//! rules that all its servers use.
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};

@@ -1,4 +1,4 @@
-//! `baton migrate`: converts a data directory of the first format.
+//! `baton migrate`: converts a data directory from format 1 to the current format.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,8 @@
-//! Commands, each in its own file or folder. A command parses, calls and prints, and imports no other command.
+//! The subcommands of `baton`, each in its own file or directory.
+//!
+//! A command parses its arguments, calls the library crates, and prints the result. It never
+//! imports another command. When it runs on a laptop (a user's machine that is not a server of the
+//! mesh), it is relayed to a server over ssh.
 
 pub mod adopt;
 pub mod audit;

@@ -1,4 +1,4 @@
-//! `baton notify`: tries the destinations of notifications.
+//! `baton notify`: sends a test message to each notification destination.
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, CommandResult, Exit};

@@ -1,5 +1,8 @@
-//! `baton recover`: gives a server the mesh's key after the founding server was lost, and lets a mesh go on that has lost the
-//! majority of its voters.
+//! `baton recover`: recovers a mesh from the loss of servers.
+//!
+//! If the founding server is lost, it restores the mesh's root key on this server from the recovery
+//! key. If the majority of the voters is lost, it signs a takeover, which makes this server the
+//! only voter.
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
@@ -20,13 +23,12 @@ use serde_json::json;
 use crate::options::global::GlobalOptions;
 use crate::terminal::output::print_done;
 
-/// Time in which a mesh elects a new leader after one was lost, with a margin.
+/// Long enough for the mesh to elect a new leader, with a margin.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time in which this server fetches the last changes from another one.
+/// How long this server may take to fetch the latest changes from another server.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval at which the daemon's status is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Let this server take over from lost ones.
@@ -48,7 +50,7 @@ pub struct Arguments {
     as_is: bool,
 }
 
-/// Stores the keys that the recovery key stands for, and restores the majority of the voters if necessary.
+/// Restores the keys from the recovery key, and takes over if the mesh has no leader.
 pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResult {
     let dir = &globals.data_dir;
     let node = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
@@ -121,7 +123,7 @@ fn join_names(nodes: &[NodeName]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
 }
 
-/// Asks for the recovery key, and stores the keys that it stands for.
+/// Reads the recovery key, and stores the root key that it encodes and a new signing key.
 fn store_keys(globals: &GlobalOptions, mesh: &MeshFile) -> Result<SecretKey, CommandError> {
     let root = recovery::from_text(&read_recovery_key()?).map_err(CommandError::refused)?;
     if MeshId(root.public()) != mesh.mesh {
@@ -134,7 +136,7 @@ fn store_keys(globals: &GlobalOptions, mesh: &MeshFile) -> Result<SecretKey, Com
     Ok(root)
 }
 
-/// Reads the key from standard input, so that it appears in no list of processes and no shell history.
+/// Reads the key from standard input, to keep it out of the process list and the shell history.
 fn read_recovery_key() -> Result<String, CommandError> {
     if std::io::stdin().is_terminal() {
         eprintln!("Recovery key (14 groups of four letters):");
@@ -142,7 +144,7 @@ fn read_recovery_key() -> Result<String, CommandError> {
     crate::options::value::read_stdin_line().map_err(CommandError::error)
 }
 
-/// Returns the leader of the mesh, after the time for an election.
+/// Returns the leader of the mesh, or `None` if none is elected within `ELECTION_TIMEOUT`.
 async fn await_leader(globals: &GlobalOptions) -> Result<Option<String>, CommandError> {
     let deadline = Instant::now() + ELECTION_TIMEOUT;
     loop {
@@ -203,7 +205,8 @@ async fn take_over(
         found.id.parse().map_err(CommandError::error)
     };
     let lost: BTreeSet<NodeId> = lost.iter().map(lost_node_id).collect::<Result<_, _>>()?;
-    // Two servers that take over at the same time must not begin at the same entry.
+    // A random offset keeps two servers that take over at the same time from starting at the same
+    // log index.
     let random = keys::random_seed().map_err(CommandError::error)?;
     let random = u64::from(u32::from_le_bytes([random[0], random[1], random[2], 0]));
     let at = LogIndex(status.log_floor.saturating_add(ENTRIES_SKIPPED).saturating_add(random));

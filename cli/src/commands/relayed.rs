@@ -1,4 +1,4 @@
-//! Hidden commands that a laptop runs on a server.
+//! `baton receive` and `baton setup-step`: hidden commands that a laptop runs on a server over ssh.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -13,13 +13,14 @@ use crate::options::global::GlobalOptions;
 use crate::ssh::steps::SetupStep;
 use crate::terminal::output::print_line;
 
-/// Silence after which an upload counts as lost. `sshd` may take hours to notice that.
+/// An upload that sends nothing for this long has failed. `sshd` may take hours to notice a lost
+/// connection.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Size of a step of the setup. The largest has the units and the files of variables of a server.
+/// The largest setup step contains the systemd units and the environment files of a server.
 const STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Input that fails after a long silence.
+/// A reader that fails when no data arrives for `UPLOAD_IDLE_TIMEOUT`.
 struct TimeoutReader(File);
 
 impl Read for TimeoutReader {
@@ -48,7 +49,7 @@ pub fn receive() -> CommandResult {
         .map_err(|error| CommandError::error(format!("the upload has failed: {error}")))
 }
 
-/// `baton setup-step`: takes the step in standard input, and prints its result.
+/// `baton setup-step`: reads a step as JSON from standard input, runs it, and prints its result.
 pub async fn setup_step(globals: &GlobalOptions) -> CommandResult {
     let mut json = Vec::new();
     io::stdin()

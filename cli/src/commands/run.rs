@@ -18,8 +18,8 @@ use crate::ssh::steps::MeshHandle;
 use crate::ssh::{SshSession, parse_destination};
 use crate::terminal::signals::{Signals, output_closed};
 
-/// Passes the command on to a shell, which finds it in the directory of the release or in the search path. The shell stays,
-/// because systemd counts some signals as success.
+/// Wraps the command in a shell, which looks it up in the release directory or in `PATH`. The shell
+/// stays as the parent process, because systemd counts termination by some signals as success.
 const SHELL_WRAPPER: [&str; 4] =
     ["/bin/sh", "-c", r#"trap : INT QUIT; (exec "$@"); exit $?"#, "sh"];
 
@@ -47,16 +47,13 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Returns whether the command names the server on which it runs.
+    /// Returns whether `--server` was given.
     pub fn names_server(&self) -> bool {
         self.on.is_some()
     }
 }
 
 /// Runs the command, and returns its exit code.
-///
-/// # Errors
-/// The command cannot be run.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCode, CommandError> {
     let Arguments { group, on, bypass_entrypoint, command } = arguments;
     if let Some(laptop) = &globals.laptop {
@@ -105,7 +102,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
     }
 }
 
-/// Logs in to a server of the group: the one through which the laptop works, if that is in it.
+/// Logs in to a server of the group. Prefers the server that the laptop normally relays its
+/// commands to.
 async fn connect_to_group(
     laptop: &Laptop,
     group: GroupOption,
@@ -131,7 +129,7 @@ async fn run_in_unit(
     if has_terminal() { Err(cannot_run(&run.exec())) } else { supervise(run, unit).await }
 }
 
-/// Returns the call of `systemd-run` that runs a command in a unit of its own.
+/// Builds the `systemd-run` command that runs `command` in a transient unit.
 fn systemd_run_command(unit: &str, settings: &[String], command: &[OsString]) -> Command {
     let mut run = Command::new("systemd-run");
     run.args(["--quiet", "--wait", "--collect", "--service-type=exec"]);
@@ -142,8 +140,8 @@ fn systemd_run_command(unit: &str, settings: &[String], command: &[OsString]) ->
     run
 }
 
-/// Waits for the end of a command without a terminal. Stops it if this process is interrupted, or if nobody reads its
-/// output any more, as after a lost connection.
+/// Runs a command without a terminal, and waits for it. Stops its unit if this process is
+/// interrupted or its output is closed, for example after a lost connection.
 async fn supervise(run: Command, unit: &str) -> Result<ExitCode, CommandError> {
     let mut signals = Signals::catch()?;
     let mut running = tokio::process::Command::from(run)

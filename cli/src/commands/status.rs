@@ -23,7 +23,7 @@ use crate::options::global::GlobalOptions;
 use crate::terminal::output::{OutputFormat, or_dash, print_line, show, single_line};
 use crate::views::groups::groups_table;
 
-/// Number of servers in one state that are named. Further ones are counted.
+/// If more servers than this are in one state, their number is shown instead of their names.
 const LISTED_SERVERS_MAX: usize = 6;
 
 pub async fn run(globals: &GlobalOptions, check: bool) -> CommandResult {
@@ -53,7 +53,8 @@ pub async fn run(globals: &GlobalOptions, check: bool) -> CommandResult {
     Ok(if check && has_problem { Exit::Paused } else { Exit::Done })
 }
 
-/// Waits a moment for the end of problems that are all new: daemons miss each other while they take up a change.
+/// Waits briefly while all problems are new. Daemons lose contact with each other while they
+/// reload, and `--check` should not fail for that.
 async fn wait_out_transient_problems(globals: &GlobalOptions) {
     let is_new = |problem: &Problem| {
         problem.since.is_none_or(|since| unix_time().as_secs().abs_diff(since) < CONFIRM_DELAY)
@@ -71,7 +72,8 @@ async fn wait_out_transient_problems(globals: &GlobalOptions) {
     }
 }
 
-/// Asks the servers whether they share their users' files. A daemon does that only on demand, because it writes a file.
+/// Returns a hint for each group whose servers do not share their uploaded files. A daemon checks
+/// this only on request, because the check writes a file.
 async fn unshared_files_hints(globals: &GlobalOptions, groups: &[GroupView]) -> Vec<StatusMessage> {
     let (client, mut requests) = (&globals.client(), Vec::new());
     for group in groups.iter().filter(|view| view.members > 1 && !view.settings.separate_files) {
@@ -84,7 +86,8 @@ async fn unshared_files_hints(globals: &GlobalOptions, groups: &[GroupView]) -> 
     futures::future::join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// Replaces the advice to start the daemon, if the daemon would refuse this machine's `node.toml`.
+/// If the daemon is down and this machine's `node.toml` is invalid, reports the error in the file
+/// instead of advising to start the daemon.
 fn with_config_error(globals: &GlobalOptions, failed: CommandError) -> CommandError {
     let (socket, file) = (globals.socket_path(), Path::new(DEFAULT_CONFIG));
     // A user who cannot read the file or use the socket needs other advice.
@@ -122,7 +125,7 @@ fn format_overview(overview: &Overview) -> String {
         Some(_) => status.headline(),
     };
     let mut parts = vec![verdict, mesh, groups_table(&status.groups) + &versions];
-    // Problems come last, where the eye is after a long output.
+    // Problems come last, so that they are still on the screen after a long output.
     for (level, heading) in MessageLevel::HEADINGS.into_iter().rev() {
         let lines: String = match level {
             MessageLevel::Problem if !status.problems.is_empty() => {
@@ -138,7 +141,8 @@ fn format_overview(overview: &Overview) -> String {
     parts.join("\n\n")
 }
 
-/// Returns a problem so that each command ends a line, and its age from a minute on.
+/// Formats a problem so that each suggested command ends a line. Adds the problem's age if it is at
+/// least a minute.
 fn format_problem(problem: &Problem) -> String {
     let age = problem
         .since
@@ -155,7 +159,7 @@ fn format_problem(problem: &Problem) -> String {
     )
 }
 
-/// Says which servers of a group run which version, and since when.
+/// Describes which servers of a group run which version, and since when.
 fn format_versions(overview: &Overview, group: &GroupView) -> String {
     let mut servers: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (server, service) in overview.members(&group.name) {

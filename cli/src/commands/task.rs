@@ -1,4 +1,4 @@
-//! `baton task`: settles a task that has failed or was interrupted.
+//! `baton task`: reruns a rollout task that failed or was interrupted, or marks it as done.
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandResult, Exit};
@@ -32,7 +32,6 @@ pub struct TaskSelector {
     group: GroupOption,
 }
 
-/// Settles a task.
 pub async fn run(globals: &GlobalOptions, command: TaskSubcommand) -> CommandResult {
     let (TaskSelector { task, group }, is_done) = match command {
         TaskSubcommand::Again(selector) => (selector, false),

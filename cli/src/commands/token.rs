@@ -1,4 +1,4 @@
-//! `baton token`: makes, lists and withdraws the tokens with which other machines join.
+//! `baton token`: creates, lists and withdraws join tokens.
 
 use std::time::Duration;
 
@@ -81,7 +81,6 @@ struct IssuedToken {
     token: String,
 }
 
-/// Makes, lists or withdraws tokens.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     match arguments.command.unwrap_or(Command::New(arguments.new)) {
         Command::New(options) => {

@@ -31,7 +31,8 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
     }
     let request = AdminRequest { person: user_name() };
     let SignInLink { address, code, seconds } = globals.client().make_link(&request).await?;
-    // Not `localhost`: that name also stands for ::1, where another program could listen and take the code.
+    // Avoid `localhost`: it also resolves to ::1, where another process could listen and steal the
+    // sign-in code.
     let address = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => (Ipv4Addr::LOCALHOST, address.port()).into(),
         IpAddr::V6(ip) if ip.is_unspecified() => (Ipv6Addr::LOCALHOST, address.port()).into(),
@@ -51,7 +52,7 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
     Ok(Exit::Done)
 }
 
-/// Opens a tunnel to the page of a server, and prints a link through it.
+/// Opens an ssh tunnel to the web page of `server`, and prints a sign-in link that uses the tunnel.
 async fn run_with_tunnel(globals: &GlobalOptions, server: &SshSession) -> CommandResult {
     let response: Value = server.run_json("web", Input::Empty)?;
     let parts =
@@ -59,7 +60,7 @@ async fn run_with_tunnel(globals: &GlobalOptions, server: &SshSession) -> Comman
     let parts = parts.and_then(|(address, rest)| Some((address.parse::<SocketAddr>().ok()?, rest)));
     let (remote_address, rest) = parts
         .ok_or_else(|| CommandError::error(format!("{}: its link cannot be read", server.host)))?;
-    // The same port if it is free, so that a bookmark stays right.
+    // Prefer the server's port number, so that bookmarks keep working.
     let try_bind =
         |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).and_then(|it| it.local_addr()).ok();
     let local_address = [remote_address.port(), 0]
@@ -75,7 +76,7 @@ async fn run_with_tunnel(globals: &GlobalOptions, server: &SshSession) -> Comman
         server.host
     );
     print_done(globals.output, json!({"link": link, "seconds": response["seconds"]}), &message);
-    // This ends with the connection, which closes its input.
+    // Keeps the tunnel open: the remote `cat` only exits when the connection closes its input.
     let (input, _open) = std::io::pipe().map_err(CommandError::error)?;
     let waiting = server.start("exec cat", Input::File(OwnedFd::from(input).into()))?;
     relay::wait(server, waiting).await.map(|_| Exit::Done)

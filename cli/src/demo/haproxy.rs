@@ -1,23 +1,25 @@
-//! HAProxy in front of the demo's services, where it is installed.
+//! Configuration of the HAProxy that balances the demo's services, if HAProxy is installed.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use super::layout::DemoNode;
 
-/// Returns the stats socket of the HAProxy in `dir`. The founder reads it, and so sees when a drain has taken effect.
+/// Returns the stats socket of the HAProxy in `dir`. The founding node reads it to see when a drain
+/// has taken effect.
 pub fn socket(dir: &Path) -> PathBuf {
     dir.join("haproxy.sock")
 }
 
-/// Returns the configuration: one frontend, and a backend in which each service has a health check and its node's
-/// agent-check.
+/// Returns the configuration: one frontend, and a backend in which each service has a health check
+/// and its node's agent-check.
 ///
-/// Each request has its own connection to a server (`http-reuse never`) and one try (`retries 0`), so that a
-/// service that stops without a drain causes a failed request.
+/// Each request has its own connection to a server (`http-reuse never`) and one attempt
+/// (`retries 0`), so that a service that stops without a drain causes a failed request.
 ///
-/// Without `agent-send`, HAProxy 2.2 gets no answer of the agent within 200 ms, and so never drains a server.
-/// Without `timeout check`, each check has only its interval, which a busy machine can miss.
+/// Without `agent-send`, HAProxy 2.2 gets no response from the agent within 200 ms, and so never
+/// drains a server. Without `timeout check`, each check times out after its interval, which a busy
+/// machine can miss.
 pub fn config(nodes: &[DemoNode], frontend_port: u16, dir: &Path) -> String {
     let mut text = format!(
         "global\n  maxconn 500\n  nbthread 1\n  stats socket {} mode 600 level admin\n\

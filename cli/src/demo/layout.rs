@@ -6,28 +6,25 @@ use std::path::{Path, PathBuf};
 
 use baton_rollout::cluster::policy::{Cap, CapError, ParseCapError};
 
-/// Range below the ports that the kernel gives to clients by default. No client's connection can take one of these
-/// ports before the demo uses it.
+/// Port range of the demo. It lies below the kernel's default ephemeral range, so no outgoing
+/// connection can take a port before the demo binds it.
 const PORT_FIRST: u16 = 20_000;
 const PORT_LAST: u16 = 31_999;
 
-/// Node of the demo.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DemoNode {
     /// Name: n1, n2, …
     pub name: String,
-    /// Directory of the node.
     pub dir: PathBuf,
     /// Port at which other nodes reach the node.
     pub mesh_port: u16,
-    /// Port of the agent that the load balancer asks.
+    /// Port of the load balancer's agent-check.
     pub agent_port: u16,
-    /// Port of the service.
     pub service_port: u16,
 }
 
 impl DemoNode {
-    /// Returns the socket of the API. Its path must be short: the limit is 107 bytes.
+    /// Returns the API socket. Its path must be short: the limit is 107 bytes.
     pub fn socket_path(&self) -> PathBuf {
         self.dir.join("api.sock")
     }
@@ -37,17 +34,16 @@ impl DemoNode {
         self.dir.join("data")
     }
 
-    /// Returns the file for the output of the daemon.
     pub fn log_path(&self) -> PathBuf {
         self.dir.join("node.log")
     }
 
-    /// Returns the config file.
     pub fn config_path(&self) -> PathBuf {
         self.dir.join("node.toml")
     }
 
-    /// Returns the text of the config file. All nodes but the founder need a `token`. One node reads the stats socket of `haproxy`.
+    /// Returns the node's `node.toml`. All nodes except the founder need a `token` file. `haproxy`
+    /// is the stats socket, which only one node reads.
     pub fn config_text(&self, token: Option<&Path>, haproxy: Option<&Path>) -> String {
         let text = |path: &Path| toml::Value::String(path.display().to_string());
         let token = token.map(|file| format!("token_file = {}\n", text(file))).unwrap_or_default();
@@ -69,10 +65,8 @@ impl DemoNode {
     }
 }
 
-/// Assigns directories below `dir` and ports to this many nodes. Also returns a port for the load balancer.
-///
-/// # Errors
-/// Fails if there are not enough free ports.
+/// Assigns ports, and directories below `dir`, to `nodes` nodes. Also returns a port for the load
+/// balancer. Fails if too few ports are free.
 pub fn allocate(dir: &Path, nodes: usize) -> io::Result<(Vec<DemoNode>, u16)> {
     let mut ports = free_ports(3 * nodes + 1)?.into_iter();
     let mut port = || ports.next().ok_or_else(|| io::Error::other("no free port"));
@@ -109,10 +103,11 @@ fn is_free(port: u16) -> bool {
     TcpListener::bind(("127.0.0.1", port)).is_ok()
 }
 
-/// Returns how many of this many nodes `max_unavailable` allows to be down, by the rules of the mesh.
+/// Returns how many of `nodes` nodes may be down at once under `max_unavailable`, by the same rules
+/// as the mesh.
 ///
 /// # Errors
-/// Fails if the value is invalid, allows nothing, or allows too much.
+/// Fails if the value is invalid, or allows no node or too many.
 pub fn cap(max_unavailable: &str, nodes: usize) -> Result<usize, String> {
     let cap: Cap = max_unavailable.trim().parse().map_err(|it: ParseCapError| it.to_string())?;
     match cap.limit(nodes) {

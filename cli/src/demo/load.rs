@@ -1,4 +1,5 @@
-//! Continuous requests, and a stand-in for a load balancer where none is installed.
+//! Generates continuous HTTP traffic for the demo. If HAProxy is not installed, a built-in balancer
+//! imitates it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -15,16 +16,18 @@ use tokio::time::{sleep, timeout};
 
 use super::layout::DemoNode;
 
-/// Requests per second, as far as the machine keeps up.
+/// Target rate, which a slow machine may not reach.
 pub const REQUESTS_PER_SECOND: u32 = 240;
-/// Requests in progress at once. Twenty nodes can use up the processors of one machine, and requests without a limit would then pile up.
+/// Maximum number of requests in flight. Twenty nodes can saturate one machine's CPUs, and requests
+/// would then pile up without a limit.
 const CONCURRENCY: usize = 24;
-/// Intervals and threshold of the stand-in, the same as in the configuration of HAProxy.
+/// Check intervals and failure threshold of the built-in balancer. They match the HAProxy
+/// configuration.
 const AGENT_INTERVAL: Duration = Duration::from_millis(200);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_FALL: usize = 2;
 
-/// State of a service, as its agent and its health check tell the stand-in.
+/// State of a service in the built-in balancer, from its agent-check and its health check.
 struct Backend {
     service: u16,
     agent: u16,
@@ -52,7 +55,7 @@ impl Backend {
     }
 }
 
-/// Destination of the requests.
+/// Chooses the port for each request: HAProxy's, or that of one of the services.
 pub struct DemoBalancer {
     servers: Vec<Backend>,
     next: AtomicUsize,
@@ -65,7 +68,7 @@ impl DemoBalancer {
         Arc::new(Self { servers: Vec::new(), next: AtomicUsize::new(0), proxy: Some(port) })
     }
 
-    /// Sends requests to the services themselves, chosen as a load balancer would.
+    /// Sends requests directly to the available services, round-robin.
     pub fn direct(nodes: &[DemoNode]) -> Arc<Self> {
         let server = |node: &DemoNode| Backend {
             service: node.service_port,
@@ -89,15 +92,16 @@ impl DemoBalancer {
     }
 }
 
-/// Requests that continue until this value is dropped.
+/// Sends requests until it is dropped.
 pub struct DemoTraffic {
-    /// Client, with the results so far.
+    /// Load generator, which holds the results so far.
     pub load: LoadGenerator,
     _checks: JoinSet<()>,
 }
 
 impl DemoTraffic {
-    /// Starts to send requests for `paths`, once the stand-in has checked the servers.
+    /// Starts sending requests for `paths`, after the built-in balancer has had time to check the
+    /// servers.
     pub async fn start(balancer: &Arc<DemoBalancer>, paths: Vec<String>) -> Self {
         let (balancer, mut checks) = (Arc::clone(balancer), JoinSet::new());
         spawn_checks(&balancer, &mut checks);
@@ -116,19 +120,18 @@ impl DemoTraffic {
     }
 }
 
-/// Returns the address of a port of this host.
 pub fn loopback(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// Returns whether a port of this host answers with status 200.
+/// Returns whether a local port responds to `path` with status 200.
 pub async fn responds_ok(port: u16, path: &'static str, time_limit: Duration) -> bool {
     spawn_blocking(move || probe::fetch_body(loopback(port), path, time_limit))
         .await
         .is_ok_and(|response| response.is_ok())
 }
 
-/// Starts the checks of the stand-in, if it is used. They end when `tasks` is dropped.
+/// Starts the built-in balancer's checks, if it is in use. They stop when `tasks` is dropped.
 fn spawn_checks(balancer: &Arc<DemoBalancer>, tasks: &mut JoinSet<()>) {
     for n in 0..balancer.servers.len() {
         tasks.spawn(poll_agent(balancer.clone(), n));

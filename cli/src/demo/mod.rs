@@ -1,4 +1,5 @@
-//! `baton demo`: runs baton on one machine with real processes, and checks whether it keeps its promises.
+//! `baton demo`: runs a mesh of real processes on one machine, and checks baton's guarantees during
+//! a rollout: the cap holds, and no request fails.
 
 mod haproxy;
 mod layout;
@@ -20,7 +21,7 @@ use std::process::ExitCode;
 use crate::terminal::output::OutputFormat;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Maximum number of nodes: each is a process with a directory of its own.
+/// Maximum number of nodes. Each node is a process with its own directory.
 const NODES_MAX: usize = 200;
 
 /// Try baton on this machine: real nodes on loopback, a release, and a rollout under load
@@ -50,8 +51,8 @@ impl Arguments {
     }
 }
 
-/// Runs the demo, and cleans up. The exit code is 0 only if all promises were kept. With `--bad`, it is 3 if
-/// version 2 was rolled back as promised.
+/// Runs the demo, and cleans up. The exit code is 0 only if all guarantees held. With `--bad`, it
+/// is 3 if version 2 was rolled back as expected.
 pub async fn run(args: Arguments, output: OutputFormat) -> ExitCode {
     let cap = match validate(&args) {
         Ok(cap) => cap,
@@ -69,6 +70,7 @@ pub async fn run(args: Arguments, output: OutputFormat) -> ExitCode {
     }
 }
 
+/// Validates the arguments, and returns the cap as a number of nodes.
 fn validate(args: &Arguments) -> Result<usize, String> {
     if !(2..=NODES_MAX).contains(&args.nodes) {
         return Err(format!("--nodes: from 2 to {NODES_MAX}"));
@@ -86,7 +88,7 @@ async fn run_until_signal(
 ) -> anyhow::Result<ExitCode> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    // The branch that ends first drops the other one, and with it all processes and the directory.
+    // A signal drops the demo's future, which kills all processes and removes the directory.
     tokio::select! {
         result = scenario::run(args, cap, output) => result,
         _ = interrupt.recv() => Ok(report_stopped(130)),

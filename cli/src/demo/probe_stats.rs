@@ -5,34 +5,32 @@ use std::time::{Duration, Instant};
 /// State of a port, as seen from outside.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortState {
-    /// Start of the present downtime; `None` while the port is up.
+    /// Start of the current downtime; `None` while the port is up.
     down_since: Option<Instant>,
-    /// Whether the port was ever up. Before that, it does not count as down.
+    /// A port does not count as down before it has been up once.
     was_ever_up: bool,
-    /// Version in the last good answer.
+    /// Version in the last successful response.
     version: String,
     /// Reason why the last probe failed.
     reason: String,
 }
 
 impl PortState {
-    /// Returns whether the port answered the last probe.
+    /// Returns whether the last probe succeeded.
     pub fn is_up(&self) -> bool {
         self.was_ever_up && self.down_since.is_none()
     }
 
-    /// Returns the version in the last good answer.
     pub fn version(&self) -> &str {
         &self.version
     }
 }
 
-/// Result of a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DemoProbeResult {
-    /// Ready, with the version in the answer.
+    /// Holds the version from the response.
     Ready(String),
-    /// Not ready, with the reason.
+    /// Holds the reason.
     NotReady(String),
 }
 
@@ -48,14 +46,14 @@ pub struct ProbeStats {
 }
 
 impl ProbeStats {
-    /// Starts without results, for this many ports.
+    /// Creates empty statistics for `ports` ports.
     pub fn new(ports: usize) -> Self {
         let ports = vec![PortState::default(); ports];
         let (peak_down, downtimes, probes) = (0, Vec::new(), 0);
         Self { ports, peak_down, downtimes, first_down: None, last_up: None, probes }
     }
 
-    /// Records the result of a probe of `port`.
+    /// Records the result of a probe. `port` is an index, not a port number.
     pub fn record(&mut self, port: usize, result: DemoProbeResult, at: Instant) {
         self.probes += 1;
         let Some(port) = self.ports.get_mut(port) else { return };
@@ -78,7 +76,7 @@ impl ProbeStats {
         self.peak_down = self.peak_down.max(self.count_down());
     }
 
-    /// Resets the maximum and the downtimes: the measurement begins now.
+    /// Resets the peak and the downtimes. Ports that are down stay down.
     pub fn start_measurement(&mut self) {
         self.peak_down = self.count_down();
         self.downtimes.clear();
@@ -90,7 +88,6 @@ impl ProbeStats {
         Some(self.last_up?.saturating_duration_since(self.first_down?))
     }
 
-    /// Returns the ports in their order.
     pub fn ports(&self) -> &[PortState] {
         &self.ports
     }
@@ -110,7 +107,6 @@ impl ProbeStats {
         self.ports.iter().filter(|port| port.is_up() && port.version == version).count()
     }
 
-    /// Returns the number of probes.
     pub fn probes(&self) -> u64 {
         self.probes
     }

@@ -1,4 +1,5 @@
-//! Prober: knows only ports, and judges readiness from outside.
+//! Probes the demo's services from outside. It knows only their ports, so its results do not depend
+//! on what baton reports.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -8,17 +9,17 @@ use baton_users::probe::{self, ProbeSample};
 use super::load::loopback;
 use super::probe_stats::{DemoProbeResult, ProbeStats};
 
-/// Time after which a service that has not answered counts as down.
+/// A service that takes longer to respond counts as down.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Prober that runs until this value is dropped.
+/// Probes the services until it is dropped.
 pub struct DemoProber {
     stats: Arc<Mutex<ProbeStats>>,
     _probes: probe::ReadinessProber,
 }
 
 impl DemoProber {
-    /// Starts to probe these ports of this host.
+    /// Starts probing these local ports.
     pub fn start(ports: Vec<u16>) -> Self {
         let stats = Arc::new(Mutex::new(ProbeStats::new(ports.len())));
         let (shared, addresses) =
@@ -40,7 +41,6 @@ impl DemoProber {
         Self { stats, _probes: probes }
     }
 
-    /// Gives access to the results so far.
     pub fn with_stats<T>(&self, view: impl FnOnce(&mut ProbeStats) -> T) -> T {
         view(&mut self.stats.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -1,4 +1,4 @@
-//! Processes of a demo: starts them, and makes sure that they end.
+//! Starts the demo's processes, and makes sure that none is left behind.
 
 use baton_files::access::FileAccess;
 use std::io::{self, Write as _};
@@ -8,10 +8,12 @@ use std::process::{Child, Command, Output, Stdio};
 
 use super::reaper;
 
-/// Maximum length of the temporary directory's path. A socket's path is longer, and limited to 107 bytes.
+/// Maximum length of the temporary directory's path. A socket's path is longer, and limited to 107
+/// bytes.
 const DIR_BYTES_MAX: usize = 60;
 
-/// Directory and processes of the demo. All end when this value is dropped, or when this process ends.
+/// Owns the demo's directory and processes. They are removed and killed when this value is dropped,
+/// or when this process exits.
 pub struct DemoProcesses {
     dir: PathBuf,
     executable: PathBuf,
@@ -20,10 +22,7 @@ pub struct DemoProcesses {
 }
 
 impl DemoProcesses {
-    /// Creates the directory, and starts the process that cleans up.
-    ///
-    /// # Errors
-    /// Fails if one of the two cannot be created.
+    /// Creates the directory, and starts the reaper, which cleans up afterwards.
     pub fn new() -> io::Result<Self> {
         let program = std::env::current_exe()?;
         let dir = make_dir()?;
@@ -36,18 +35,18 @@ impl DemoProcesses {
         Ok(Self { dir, executable: program, reaper, started: Vec::new() })
     }
 
-    /// Returns the directory of the demo.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Returns the path of this program.
+    /// Returns the path of the running `baton` binary.
     pub fn executable(&self) -> &Path {
         &self.executable
     }
 
-    /// Returns a command that is marked as part of the demo. Its own process group keeps Ctrl-C for the demo alone.
-    /// It does not inherit `BATON_*` variables, which are meant for other nodes.
+    /// Returns a command that is marked as part of the demo. It gets its own process group, so that
+    /// Ctrl-C reaches only the demo itself. It does not inherit `BATON_*` variables, which are
+    /// meant for other nodes.
     pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         for (name, _) in std::env::vars_os() {
@@ -59,17 +58,14 @@ impl DemoProcesses {
         command
     }
 
-    /// Returns a command of this program.
+    /// Returns a command that runs the current `baton` binary with these arguments.
     pub fn baton(&self, args: &[&str]) -> Command {
         let mut command = self.command(&self.executable);
         command.args(args);
         command
     }
 
-    /// Starts a process that runs until the end, with its output in `log`.
-    ///
-    /// # Errors
-    /// Fails if the process cannot be started.
+    /// Starts a process that runs until the demo ends, with its output in `log`.
     pub fn start(&mut self, mut command: Command, log: &Path) -> io::Result<()> {
         let log = FileAccess::Private.create_file(log)?;
         let child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
@@ -97,7 +93,7 @@ impl DemoProcesses {
 
 impl Drop for DemoProcesses {
     fn drop(&mut self) {
-        // Closing the pipe tells the reaper to begin, unless it was told to keep everything.
+        // Closing the pipe makes the reaper clean up, unless `keep` was called.
         drop(self.reaper.stdin.take());
         let _ = self.reaper.wait();
         for child in &mut self.started {
@@ -106,10 +102,8 @@ impl Drop for DemoProcesses {
     }
 }
 
-/// Returns the output of a command; an error if the command failed.
-///
-/// # Errors
-/// The error contains the command's standard error.
+/// Returns a command's standard output. If the command failed, returns an error with its standard
+/// error.
 pub fn stdout_of(output: &Output) -> anyhow::Result<String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

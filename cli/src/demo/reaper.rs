@@ -1,8 +1,9 @@
-//! `baton demo-reaper`: ends everything that a demo started, as soon as the demo ends in whatever way.
+//! `baton demo-reaper`: kills everything that a demo started, however the demo exits.
 //!
-//! The shims and the services outlive their daemons on purpose, and a demo that was killed cannot end them. The
-//! reaper therefore reads from a pipe whose other end only the demo has: the pipe closes when the demo ends. A demo
-//! that leaves everything running writes a line into the pipe first.
+//! Shims and services outlive their daemons on purpose, and a demo that was killed cannot stop
+//! them. The reaper therefore reads from a pipe whose other end only the demo holds: the pipe
+//! closes when the demo exits. To leave everything running, the demo first writes a line to the
+//! pipe.
 
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -18,15 +19,14 @@ pub const KEEP: &str = "keep";
 /// Environment variable that marks a process as part of the demo in the directory that it names.
 pub const MARKER_VARIABLE: &str = "BATON_DEMO_DIR";
 
-/// Time limit for ending the processes of a demo.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Number of searches in a row that must find nothing, and the pause between them.
+/// Number of consecutive scans of `/proc` that must find nothing, and the pause between them.
 const EMPTY_SCANS_REQUIRED: usize = 3;
 const SCAN_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Number of threads that remove files. A removal mostly waits for the file system's journal, so several threads
-/// are faster than one on any number of processors.
+/// Number of threads that remove files. A removal mostly waits for the file system's journal, so
+/// several threads are faster than one on any number of processors.
 const REMOVAL_THREADS: usize = 4;
 
 /// Arguments of `baton demo-reaper`.
@@ -72,8 +72,9 @@ fn remove_all(dir: &Path) -> io::Result<()> {
     baton_files::remove::tree(dir)
 }
 
-/// Kills the demo's processes until none is left. One empty search is not enough: a shim may start another process
-/// meanwhile, and a process that has just started has no environment yet by which to find it.
+/// Kills the demo's processes until none is left. One empty scan is not enough: a shim may start
+/// another process meanwhile, and a process that has just started has no environment yet by which
+/// to find it.
 fn kill_all(dir: &Path) {
     let started = Instant::now();
     let mut empty = 0;
@@ -96,8 +97,9 @@ fn processes_of(dir: &Path) -> Vec<Pid> {
         .collect()
 }
 
-/// Returns whether a process belongs to the demo: its environment names the demo, or it runs this program inside
-/// the demo's directory. The second test finds services, which get only the environment of their release.
+/// Returns whether a process belongs to the demo: its environment names the demo, or it runs this
+/// binary inside the demo's directory. The second test finds services, which get only the
+/// environment of their release.
 fn belongs_to_demo(pid: Pid, dir: &Path) -> bool {
     let proc = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
     if is_zombie(&proc) {

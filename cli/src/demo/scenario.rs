@@ -1,4 +1,4 @@
-//! Course of the demo: founds a mesh, installs version 1, and rolls out version 2 under load.
+//! The steps of the demo: creates a mesh, installs version 1, and rolls out version 2 under load.
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Output, Stdio};
@@ -23,7 +23,7 @@ use super::view::{self, DemoView};
 use super::{haproxy, transfers, tree};
 use crate::terminal::output::OutputFormat;
 
-/// Number of failed requests whose messages are shown. The first ones tell what happened.
+/// Number of failed requests whose messages are shown. The first failures explain what happened.
 const FAILURES_SHOWN: usize = 5;
 
 /// Time limits for forming the mesh, and for getting each version onto all nodes.
@@ -31,14 +31,13 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// Poll interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time with requests before version 2 is deployed, and again after the rollout.
+/// How long traffic runs before version 2 is deployed, and again after the rollout.
 const STEADY_TRAFFIC_DURATION: Duration = Duration::from_secs(2);
 
-/// Time until the stand-in for HAProxy has learned of a change: 200 ms for the agent-check, 500 ms for the health check, and a
-/// margin, as everything shares one machine.
+/// Time that the balancer needs to notice a change: 200 ms for the agent-check, 500 ms for the
+/// health check, and a margin because everything shares one machine.
 const BALANCER_DELAY_MS: u64 = 1000;
 
 struct DemoScenario<'a> {
@@ -52,7 +51,6 @@ struct DemoScenario<'a> {
     first_seed_sent: Option<u64>,
 }
 
-/// Runs the demo to its end.
 pub(super) async fn run(
     args: &Arguments,
     cap: usize,
@@ -77,7 +75,8 @@ impl DemoScenario<'_> {
         self.processes.dir().join(version)
     }
 
-    /// Creates the trees of both versions. This writes many files, so it runs on a thread for blocking tasks.
+    /// Creates the trees of both versions. This writes many files, so it runs on a thread for
+    /// blocking tasks.
     async fn make_trees(&self) -> anyhow::Result<()> {
         let (one, two) = (self.tree("v1"), self.tree("v2"));
         let (path, bad) = (self.args.path.clone(), self.args.bad);
@@ -196,7 +195,7 @@ impl DemoScenario<'_> {
         Err(last_error.context("the nodes did not become a mesh"))
     }
 
-    /// Fails if a process has ended, with the last lines of a node's log.
+    /// Fails if a process has exited. For a node, the error includes the last lines of its log.
     fn check_nodes(&mut self) -> anyhow::Result<()> {
         let Some((n, status)) = self.processes.exited().into_iter().next() else { return Ok(()) };
         let Some(node) = self.nodes.get(n) else { bail!("the load balancer ended: {status}") };
@@ -220,7 +219,8 @@ impl DemoScenario<'_> {
                 self.deploy_log_tail("v1")
             );
         }
-        // Read this now: later, it would include data for nodes that have lost their copy.
+        // Read the counter here. Later it would include data sent to nodes that have lost their
+        // copy.
         self.first_seed_sent =
             transfers::query(self.founder()?, "v1").await.map(|it| it.bytes_sent);
         self.view
@@ -228,7 +228,8 @@ impl DemoScenario<'_> {
         Ok(())
     }
 
-    /// Deploys a version, and calls `on_poll` repeatedly meanwhile. Returns the command's exit code.
+    /// Deploys a version, and calls `on_poll` repeatedly while waiting. Returns the command's exit
+    /// code.
     async fn deploy(
         &mut self,
         version: &str,
@@ -342,7 +343,8 @@ impl DemoScenario<'_> {
         self.processes.start(command, &dir.join("haproxy.log")).context("HAProxy")
     }
 
-    /// Waits until HAProxy passes requests on, or uses a stand-in inside the demo if HAProxy is not installed.
+    /// Waits until HAProxy forwards requests, or uses the built-in balancer if HAProxy is not
+    /// installed. Also returns the balancer's name for the summary.
     async fn wait_for_balancer(&mut self) -> anyhow::Result<(Arc<DemoBalancer>, &'static str)> {
         if find_haproxy().is_none() {
             self.view
@@ -361,7 +363,6 @@ impl DemoScenario<'_> {
         Ok((DemoBalancer::proxy(self.frontend_port), "HAProxy"))
     }
 
-    /// Waits until requests flow.
     async fn wait_for_requests(&mut self, load: &LoadGenerator) -> anyhow::Result<()> {
         let started = Instant::now();
         while load.requests() < u64::from(load::REQUESTS_PER_SECOND) {
@@ -380,7 +381,8 @@ impl DemoScenario<'_> {
         for node in &self.nodes {
             reported.push(transfers::query(node, "v2").await);
         }
-        // A node that has only a part of the release would seem to need little, so the sum is unknown then.
+        // A node with only part of the release would make the total look too small, so the total is
+        // unknown in that case.
         let of_staged = |reported: &Option<ReleaseTransferView>| {
             Some(reported.as_ref().filter(|reported| reported.staged)?.bytes_received)
         };
@@ -425,7 +427,7 @@ impl DemoScenario<'_> {
         })
     }
 
-    /// Prints commands to try with the processes that are left running.
+    /// Leaves the processes running, and prints commands to try on them.
     fn leave_running(self) -> anyhow::Result<()> {
         let socket = self.founder()?.socket_path();
         let (socket, program) =
@@ -447,7 +449,7 @@ impl DemoScenario<'_> {
         Ok(())
     }
 
-    /// Runs a command of this program to its end, and returns its output.
+    /// Runs a `baton` command to completion, and returns its standard output.
     async fn baton(&self, args: &[&str]) -> anyhow::Result<String> {
         let command = self.processes.baton(args);
         stdout_of(&tokio::task::spawn_blocking(move || output(command)).await??)

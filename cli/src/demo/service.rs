@@ -13,10 +13,10 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Maximum size of a served file: a demo need not stream.
+/// Maximum size of a served file. The demo reads each file into memory instead of streaming it.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// File with the version of a tree.
+/// File that holds the release's version.
 pub const VERSION_FILE: &str = "VERSION";
 
 /// Arguments of `baton demo-service`.
@@ -80,7 +80,8 @@ async fn serve_file(State(state): State<AppState>, uri: Uri) -> Result<Vec<u8>, 
     tokio::fs::read(path).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
 }
 
-/// Returns the path below the tree; `None` if it would lead out of the tree.
+/// Converts a request path to a relative file path. Returns `None` if it could escape the release's
+/// directory.
 fn relative_path(path: &str) -> Option<&Path> {
     let path = Path::new(path.trim_start_matches('/'));
     let plain = path.components().all(|part| matches!(part, Component::Normal(_)));

@@ -1,9 +1,8 @@
-//! Summary of the demo, with a check whether all promises were kept.
+//! The demo's final report, and the check whether baton's guarantees held.
 
 use std::fmt;
 use std::time::Duration;
 
-/// Results of the demo.
 #[derive(Clone, Debug, Default)]
 pub struct DemoSummary {
     /// Number of nodes, each with a service.
@@ -12,7 +11,7 @@ pub struct DemoSummary {
     pub release_bytes: u64,
     /// Number of files of version 2.
     pub release_files: usize,
-    /// Size in bytes of version 1, of which no node had any part.
+    /// Size of version 1 in bytes. No node had any of its chunks before.
     pub first_bytes: u64,
     /// Bytes that the seeding node sent for version 1; `None` if unknown.
     pub first_seed_sent: Option<u64>,
@@ -30,21 +29,18 @@ pub struct DemoSummary {
     pub peak_down: usize,
     /// Number of services that may be down at once.
     pub cap: usize,
-    /// Number of probes.
     pub probes: u64,
-    /// Number of requests.
+    /// Number of requests sent.
     pub sent: u64,
-    /// Number of failed requests.
     pub failed: u64,
     /// Requests per second.
     pub rate: f64,
     /// Messages of the first failures.
     pub failures: Vec<String>,
-    /// Name of the balancer.
     pub balancer: &'static str,
     /// Version that all services should run at the end.
     pub expected_version: String,
-    /// Number of services that run it, as their own ports report.
+    /// Number of services that report the expected version on their own port.
     pub on_expected_version: usize,
     /// Whether version 2 was broken on purpose.
     pub bad: bool,
@@ -53,7 +49,7 @@ pub struct DemoSummary {
 }
 
 impl DemoSummary {
-    /// Returns a message for each promise that was not kept.
+    /// Returns a message for each guarantee that was violated.
     pub fn violations(&self) -> Vec<String> {
         let mut violations = Vec::new();
         if self.peak_down > self.cap {
@@ -86,7 +82,8 @@ impl DemoSummary {
         u64::try_from(self.hosts.saturating_sub(1)).ok()
     }
 
-    /// Returns the summary as JSON: sizes in bytes, times in seconds, and `null` for what is unknown.
+    /// Returns the summary as JSON: sizes in bytes, times in seconds, and `null` for what is
+    /// unknown.
     pub fn to_json(&self) -> serde_json::Value {
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs_f64());
         serde_json::json!({

@@ -1,4 +1,4 @@
-//! Progress of a release's transfer, from the nodes' APIs.
+//! Queries a demo node's API for the transfer progress of a release.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::layout::DemoNode;
 
-/// Time limit for an answer. The caller asks again later.
+/// The caller retries after a timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns a node's transfer of a version; `None` if the node does not report one.

@@ -1,4 +1,4 @@
-//! Trees of files that become version 1 and version 2.
+//! Generates the directory trees that the demo releases as version 1 and version 2.
 
 use baton_files::access::FileAccess;
 use std::fs;
@@ -7,17 +7,18 @@ use std::path::{Path, PathBuf};
 
 use super::service::VERSION_FILE;
 
-/// Number and size of the files in the generated tree: 1,000 files and some 66 MiB. As in real releases, most files
-/// are small, and most bytes are in large files.
+/// Number and size of the files in the generated tree: 1,000 files and some 66 MiB. As in real
+/// releases, most files are small, and most bytes are in large files.
 const FILES: [(usize, usize); 3] = [(900, 16 << 10), (90, 256 << 10), (10, 3 << 20)];
 
 /// Number of files in a directory of the generated tree.
 const FILES_PER_DIRECTORY: usize = 50;
 
-/// Version 2 changes one file in this many. The middle half of the file is new, a few percent of all bytes.
+/// Version 2 changes one file in this many. It replaces the middle half of each, which is a few
+/// percent of all bytes.
 const CHANGED_ONE_IN: usize = 20;
 
-/// Bytes by which a changed file grows, so that everything behind the change moves.
+/// Bytes by which a changed file grows, so that the rest of the file shifts.
 const GROWTH_BYTES: usize = 100;
 
 /// Maximum number of bytes that are changed in one file.
@@ -29,7 +30,7 @@ const REQUESTED_FILES_MAX: usize = 200;
 
 /// Values for the `baton.toml` of a version.
 pub struct DemoServiceConfig<'a> {
-    /// Path of this program.
+    /// Path of the `baton` binary, which also runs the demo's service.
     pub executable: &'a Path,
     /// Time that the balancer may take to learn of a drain, in milliseconds.
     pub balancer_delay_ms: u64,
@@ -53,10 +54,7 @@ impl DemoServiceConfig<'_> {
         )
     }
 
-    /// Turns `tree` into a version: adds the version file and the `baton.toml`.
-    ///
-    /// # Errors
-    /// Fails if the files cannot be written.
+    /// Makes `tree` deployable by adding the version file and the `baton.toml`.
     pub fn write(&self, tree: &Path, version: &str) -> io::Result<()> {
         FileAccess::Public.write(tree.join(VERSION_FILE), format!("{version}\n"))?;
         FileAccess::Public.write(tree.join("baton.toml"), self.text())
@@ -64,9 +62,6 @@ impl DemoServiceConfig<'_> {
 }
 
 /// Creates a tree of pseudo-random files, the same each time.
-///
-/// # Errors
-/// Fails if the files cannot be written.
 pub fn generate(tree: &Path) -> io::Result<()> {
     let sizes = FILES.iter().flat_map(|(count, bytes)| std::iter::repeat_n(*bytes, *count));
     let mut random = blake3::Hasher::new().update(b"baton demo").finalize_xof();
@@ -83,10 +78,8 @@ pub fn generate(tree: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Copies a tree: directories, files with their modes, and symbolic links. Skips sockets and devices.
-///
-/// # Errors
-/// Fails if something cannot be read or written.
+/// Copies a tree: directories, files with their modes, and symbolic links. Skips sockets and
+/// devices.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     FileAccess::Public.ensure_directory(to)?;
     for entry in fs::read_dir(from)? {
@@ -104,9 +97,6 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Returns the regular files of a tree with their sizes, ordered by path.
-///
-/// # Errors
-/// Fails if a directory cannot be read.
 pub fn files(tree: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
     let mut files = Vec::new();
     let mut directories = vec![tree.to_owned()];
@@ -125,10 +115,7 @@ pub fn files(tree: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
     Ok(files)
 }
 
-/// Changes a few files of a tree, so that everything behind the change moves.
-///
-/// # Errors
-/// Fails if a file cannot be read or written.
+/// Rewrites the middle of a few files and makes them longer, so that the rest of each file shifts.
 pub fn change(tree: &Path) -> io::Result<()> {
     let mut random = blake3::Hasher::new().update(b"baton demo, version 2").finalize_xof();
     for (path, _) in files(tree)?.iter().step_by(CHANGED_ONE_IN) {
@@ -146,9 +133,6 @@ pub fn change(tree: &Path) -> io::Result<()> {
 }
 
 /// Returns the request paths of small files in a tree.
-///
-/// # Errors
-/// Fails if a directory cannot be read.
 pub fn request_paths(tree: &Path) -> io::Result<Vec<String>> {
     let all = files(tree)?;
     let small = all.iter().filter(|(_, bytes)| *bytes <= REQUESTED_BYTES_MAX);

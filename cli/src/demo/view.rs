@@ -1,4 +1,4 @@
-//! Display of the running demo: a live picture on a terminal, and plain lines elsewhere.
+//! Shows the demo's progress: a live grid of the services on a terminal, and plain lines elsewhere.
 
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;
@@ -10,13 +10,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::probe_stats::ProbeStats;
 use crate::terminal::output::OutputFormat;
 
-/// Interval between progress lines where there is no terminal.
+/// Interval between progress lines if the output is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Number of services in a row of the picture.
 const SERVICES_PER_ROW: usize = 10;
 
-/// Output of the demo.
 pub struct DemoView {
     bar: Option<ProgressBar>,
     output: OutputFormat,
@@ -25,8 +23,8 @@ pub struct DemoView {
 }
 
 impl DemoView {
-    /// Shows a picture on a terminal, and plain lines elsewhere. With JSON on standard output, everything else goes
-    /// to standard error.
+    /// Shows a live grid on a terminal, and plain lines elsewhere. With JSON on standard output,
+    /// everything else goes to standard error.
     pub fn new(output: OutputFormat) -> Self {
         let now = Instant::now();
         let plain = output == OutputFormat::Text && !std::io::stdout().is_terminal();
@@ -73,7 +71,7 @@ impl DemoView {
         }
     }
 
-    /// Removes the picture, so that plain text can follow.
+    /// Removes the live grid, so that plain text can follow.
     pub fn close(&mut self) {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();

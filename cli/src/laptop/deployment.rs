@@ -1,4 +1,5 @@
-//! Deployment from a laptop: chooses the server, uploads the files, and passes Ctrl-C on to the job there.
+//! Deploys from a laptop: chooses the server, uploads the files, and forwards Ctrl-C to the build
+//! job on the server.
 
 use std::os::unix::process::ExitStatusExt as _;
 
@@ -21,17 +22,17 @@ use crate::ssh::{self, SshSession};
 use crate::terminal::output::eprint_line;
 use crate::views::lost_commit;
 
-/// Deployment or plan that a laptop passes on.
+/// A `baton deploy` or `baton plan` that a laptop relays to a server.
 pub struct RelayedDeployment<'a> {
     pub input: &'a Input,
     pub group: GroupOption,
     pub service: Option<ServiceName>,
     pub version: Option<&'a Version>,
-    /// Whether a `[build]` would run.
+    /// Whether this really deploys, so that a `[build]` would run. `false` for a plan.
     pub is_real: bool,
 }
 
-/// Runs the typed deployment on a server, after the upload of its files if it names any.
+/// Uploads the deployment's files, if it has any, and runs the user's command on a server.
 pub async fn run(
     globals: &GlobalOptions,
     laptop: &Laptop,
@@ -49,7 +50,8 @@ pub async fn run(
     let source = files.for_upload(&globals.client_context(), version).await?;
     let (mut server, builds) = (laptop.connect()?, is_real && may_build(&source));
     let checkout = input.directory().filter(|_| source.origin.is_some());
-    // The command itself says what is wrong with the daemon or with the group.
+    // Errors are ignored here. The relayed command reports a problem with the daemon or the group
+    // itself.
     if (builds || checkout.is_some())
         && let Ok(status) = server.run_json::<MeshStatus>("status", ssh::Input::Empty)
         && let Ok(group) = group.clone().select_for(&status.groups, service.as_ref())
@@ -72,7 +74,8 @@ pub async fn run(
     relay.service.clone_from(&service);
     let built = relay.upload.filter(|_| builds);
     let status = relay.status(&server).await?;
-    // To the server, the end of `ssh` looks like a lost connection.
+    // The server cannot tell an interrupted `ssh` from a lost connection, so the build must be
+    // canceled explicitly.
     if let Some(upload) = built.filter(|_| {
         status
             .signal()
@@ -86,7 +89,8 @@ pub async fn run(
     Ok(Exit::from_status(status))
 }
 
-/// Warns if users do not get the site. The deployment is done all the same.
+/// Warns if the site is not reachable from this machine. The deployment counts as successful
+/// anyway.
 async fn check_public_site(
     server: &SshSession,
     group: &GroupOption,
@@ -104,12 +108,13 @@ async fn check_public_site(
     }
 }
 
-/// Ends the job for an upload. The signal may have ended the shared connection, too.
+/// Cancels the build job of an upload. Reconnects if necessary, because the signal may have killed
+/// the shared ssh connection too.
 fn cancel_build(server: &SshSession, upload: ChunkHash) {
     let step = json!(SetupStep::CancelBuild(upload)).to_string();
     let send_cancel =
         |server: &SshSession| match server.run_json::<()>("setup-step", ssh::Input::Text(&step)) {
-            // An older baton knows no such step, and its build ends with the connection.
+            // An older baton rejects this step, but its build stops when the connection closes.
             Err(failed) if failed.exit != Exit::Refused => Err(failed),
             _ => Ok(()),
         };
@@ -120,7 +125,8 @@ fn cancel_build(server: &SshSession, upload: ChunkHash) {
     }
 }
 
-/// Logs in to another server that builds for a group, and can sign. Without such a login, the sources travel through the mesh.
+/// Connects to another server that builds for the group and can sign releases. Returns `None` if
+/// there is no such server with a working login. The sources then travel through the mesh.
 fn connect_to_builder(
     laptop: &Laptop,
     status: &MeshStatus,

@@ -1,7 +1,11 @@
-//! Commands on a machine outside the mesh. They run on a server, over one ssh connection.
+//! Runs commands from a laptop, which is any user's machine outside the mesh. A command is relayed
+//! to a server over one ssh connection, and runs there.
 //!
-//! * [`projects`]: the servers that this machine remembers; [`site_check`]: a site as this machine gets it
-//! * [`relay`]: a command on the server, from both sides; [`transfer`]: files to the server and back; [`deployment`]: both together
+//! - [`projects`]: the servers saved for each project directory
+//! - [`relay`]: runs a command on a server
+//! - [`transfer`]: uploads and downloads files
+//! - [`deployment`]: uploads a release and relays its deployment
+//! - [`site_check`]: checks a site from this machine
 
 pub mod deployment;
 pub mod projects;
@@ -21,21 +25,24 @@ use crate::ssh::SshSession;
 use crate::ssh::login::Login;
 use crate::terminal::output::eprint_line;
 
-/// Logins that a relayed command is told of. They are part of its command line.
+/// Maximum number of logins that are passed to a relayed command. They are part of its command
+/// line.
 const ROUTES_MAX: usize = 64;
 
-/// Servers through which a command reaches its mesh.
+/// The servers through which a command on a laptop reaches its mesh.
 #[derive(Clone, Debug)]
 pub struct Laptop {
     project: Project,
-    /// Directory of the project whose servers these are; `None` for those of `--ssh` that no project has.
+    /// Directory of the project that these servers belong to. `None` if `--ssh` names servers that
+    /// no project has.
     pub directory: Option<PathBuf>,
-    /// Whether `--ssh` has named them.
+    /// Whether the user chose the servers with `--ssh`.
     pub is_explicit: bool,
 }
 
 impl Laptop {
-    /// Returns the servers of the options, or else those of the present directory. Returns `None` if this machine is meant.
+    /// Returns the servers that the options name, or else those saved for the current directory.
+    /// Returns `None` if the command is meant for this machine.
     pub fn find(globals: &GlobalOptions) -> Result<Option<Self>, CommandError> {
         let named = Vec::from_iter(globals.ssh_servers());
         if named.is_empty() {
@@ -76,17 +83,17 @@ impl Laptop {
         Ok(Some(Self { project, directory, is_explicit: true }))
     }
 
-    /// Returns the way to these servers.
     pub fn from_project(project: Project) -> Self {
         Self { project, directory: None, is_explicit: false }
     }
 
-    /// Returns the servers as `baton connect` takes them.
+    /// Returns the servers in the form that `baton connect` accepts.
     pub fn hosts(&self) -> Vec<&str> {
         self.project.hosts()
     }
 
-    /// Logs in to the first server that answers and whose daemon runs. If none runs, the first one with a login can say why.
+    /// Connects to the first reachable server whose daemon is running. If no daemon runs, returns
+    /// the first reachable server, where the command can explain why.
     pub fn connect(&self) -> Result<SshSession, CommandError> {
         let (mut stopped, mut failures) = (None, Vec::new());
         for login in &self.project.entries {
@@ -126,7 +133,8 @@ impl Laptop {
         stopped.ok_or_else(|| CommandError { message: lines.join("\n"), exit })
     }
 
-    /// Logs in to the server of a command that is about one machine. It must not move on to the next one.
+    /// Connects to the one server that `--ssh` names. A command that affects one machine must not
+    /// fall back to another server.
     pub fn connect_explicit(&self) -> Result<SshSession, CommandError> {
         match self.project.entries.as_slice() {
             [only] if self.is_explicit => SshSession::open(only.clone()),
@@ -138,7 +146,8 @@ impl Laptop {
         }
     }
 
-    /// Returns how a person at this machine reaches the mesh and its servers.
+    /// Returns how a user on this machine reaches the mesh and its servers, for the commands that
+    /// messages suggest.
     pub fn shell_context(&self, globals: &GlobalOptions) -> ShellContext {
         let mesh = Vec::from_iter(
             globals.mesh.iter().flat_map(|name| ["--mesh".to_owned(), name.to_string()]),
@@ -168,13 +177,14 @@ impl Laptop {
         }
     }
 
-    /// Changes what the project knows of its servers, if these are a project's.
+    /// Edits the project's saved servers. Does nothing if these servers belong to no project.
     pub fn update_project(&self, edit: impl FnOnce(&mut Project)) -> Result<(), CommandError> {
         let Some(directory) = &self.directory else { return Ok(()) };
         projects::update((directory, self.project.name.as_ref()), edit).map(drop)
     }
 
-    /// Returns the login for a server that a person or the mesh has named. A new name gets the user of the first server.
+    /// Returns the ssh login for a server that the user or the mesh has named. An unknown server
+    /// gets the same ssh user as the first server.
     pub fn login_for(&self, server: &str) -> Login {
         let user = self
             .project
@@ -194,7 +204,7 @@ impl Laptop {
     }
 }
 
-/// Says which mesh a command works on, if its project has several.
+/// Prints which mesh a command works on, if its project has several. Fails if none is selected.
 fn announce_mesh(globals: &GlobalOptions, chosen: Option<&Project>) -> Result<(), CommandError> {
     let Some(last) = projects::meshes()?.pop() else { return Ok(()) };
     match (chosen.map(|it| &it.name), &globals.mesh) {
@@ -203,7 +213,8 @@ fn announce_mesh(globals: &GlobalOptions, chosen: Option<&Project>) -> Result<()
                 "name a mesh of this project, such as: baton --mesh {last} …"
             )));
         }
-        // A server does not know of that option, and its advice would lead to the first mesh.
+        // The server does not know about `--mesh`, so the commands that it suggests would go to the
+        // project's first mesh.
         (_, Some(name)) => eprint_line(&format!(
             "in the mesh {name}: add --mesh {name} to any advised command that lacks it"
         )),

@@ -1,6 +1,8 @@
-//! Servers that this machine remembers for the directories of projects.
+//! The servers that a laptop has saved for each project directory, in
+//! `~/.config/baton/projects.toml`.
 //!
-//! The file belongs to the user and not to a project. So a cloned repository cannot choose the server that gets a person's secrets.
+//! The file belongs to the user and is not part of a project. A cloned repository therefore cannot
+//! choose the server that receives the user's secrets.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,19 +18,19 @@ use serde::{Deserialize, Serialize};
 use crate::ssh::login::Login;
 use crate::ssh::without_user;
 
-/// Servers of `baton init` through which a laptop works. Each gets a key that signs releases.
+/// Maximum number of servers that `baton init` saves for the laptop to connect to. Each gets a key
+/// that signs releases.
 pub const ENTRY_SERVERS_MAX: usize = 3;
 
-/// Servers that a command tries. Each dead one costs ten seconds.
+/// Maximum number of servers that a command tries. Each unreachable one costs ten seconds.
 const SERVERS_TRIED_MAX: usize = 5;
 
-/// Size of the file.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Servers of one project.
+/// The saved servers of one project directory.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Project {
-    /// Servers that commands try, in this order. Without any, the project is forgotten.
+    /// Servers that commands try, in this order. A project without any is removed from the file.
     pub entries: Vec<Login>,
     /// Logins of all servers that this machine has set up, by their names in the mesh.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -36,13 +38,14 @@ pub struct Project {
     /// Name of the mesh, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<MeshName>,
-    /// Further meshes of the project, which `--mesh` chooses.
+    /// Other meshes of the project, which `--mesh` selects.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     others: BTreeMap<MeshName, Self>,
 }
 
 impl Project {
-    /// Returns the login of a server, by its name in the mesh or as it was typed before.
+    /// Looks up a login by the server's name in the mesh, or by the host that the user typed
+    /// earlier.
     pub fn known_login(&self, server: &str) -> Option<Login> {
         let typed = || self.entries.iter().chain(self.logins.values()).find(|it| it.host == server);
         self.logins.get(server).or_else(typed).cloned()
@@ -53,7 +56,8 @@ impl Project {
         Self { name: Some(name.clone()), entries: vec![entry], ..Self::default() }
     }
 
-    /// Lets commands also run on a new member, after the others.
+    /// Appends a server to those that commands try, unless it is listed already or the list is
+    /// full.
     pub fn add_entry(&mut self, login: Login) {
         if self.entries.len() < SERVERS_TRIED_MAX
             && self.entries.iter().all(|it| it.destination != login.destination)
@@ -62,7 +66,7 @@ impl Project {
         }
     }
 
-    /// Gives a server this place in the order in which commands try them.
+    /// Moves or inserts a server at this position in the order in which commands try them.
     pub fn insert_entry(&mut self, index: usize, login: Login) {
         self.entries.retain(|it| it.destination != login.destination);
         self.entries.insert(index.min(self.entries.len()), login);
@@ -75,7 +79,8 @@ impl Project {
         known.map_or(without_user(&login.host), |(name, _)| name)
     }
 
-    /// Forgets a server that is out of the mesh, by its name there or as it was typed. If it was the last of the list, the other known ones follow.
+    /// Removes a server that has left the mesh, by its name or by the host that the user typed. If
+    /// no entry remains, the other known logins become the entries.
     pub fn forget(&mut self, server: &str) {
         let gone = self.known_login(server).map(|it| it.destination);
         let stays = |login: &Login| {
@@ -93,7 +98,7 @@ impl Project {
         self.name.iter().chain(self.others.keys()).filter(|_| !self.others.is_empty()).collect()
     }
 
-    /// Returns the mesh that `--mesh` has chosen. Without that option, it is the first one that the project had.
+    /// Returns the mesh that `--mesh` selects. The default is the project's first mesh.
     fn select_mesh(&mut self, mesh: Option<&MeshName>) -> &mut Self {
         match mesh.filter(|it| self.name.as_ref() != Some(it)) {
             Some(name) => self
@@ -124,7 +129,7 @@ pub fn path() -> Option<PathBuf> {
 }
 
 fn read(path: &Path) -> Result<BTreeMap<PathBuf, Project>, CommandError> {
-    // A service may run baton with a home that it cannot enter.
+    // A service may run baton with a home directory that it cannot access.
     if !path.exists() {
         return Ok(BTreeMap::new());
     }
@@ -145,7 +150,8 @@ pub fn current_directory() -> Result<PathBuf, CommandError> {
         .map_err(|error| CommandError::error(format!("the current directory: {error}")))
 }
 
-/// Returns the servers of `mesh` for the present directory, or for the nearest one above it that has any.
+/// Returns the servers of `mesh` for the current directory, or for its nearest ancestor that has
+/// any.
 pub fn find(mesh: Option<&MeshName>) -> Result<Option<(PathBuf, Project)>, CommandError> {
     current_directory().map_or(Ok(None), |current| find_for(&current, mesh))
 }
@@ -168,7 +174,7 @@ pub fn find_for(
     }))
 }
 
-/// Returns the names of the meshes of the present project, if it has several.
+/// Returns the names of the current project's meshes, if it has several.
 pub fn meshes() -> Result<Vec<MeshName>, CommandError> {
     let (Some(path), Ok(current)) = (path(), current_directory()) else { return Ok(Vec::new()) };
     let projects = read(&path)?;
@@ -176,7 +182,7 @@ pub fn meshes() -> Result<Vec<MeshName>, CommandError> {
     Ok(nearest.into_iter().flat_map(Project::meshes).cloned().collect())
 }
 
-/// Changes the servers of `mesh` for a directory, and returns them.
+/// Edits and saves the servers of `mesh` for a directory, under a lock. Returns the result.
 pub fn update(
     (directory, mesh): (&Path, Option<&MeshName>),
     edit: impl FnOnce(&mut Project),

@@ -1,4 +1,6 @@
-//! Command of a laptop on a server: the same program runs there with the same words, and a variable tells it so.
+//! Relays a command from a laptop to a server: the server's `baton` runs over ssh with the same
+//! arguments. Environment variables tell it that the command is relayed. This module has the code
+//! for both sides.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -19,18 +21,20 @@ use crate::ssh::shell::{forward_output, quote_os_str};
 use crate::ssh::{Input, SshSession, shell_quote};
 use crate::terminal::signals::{Signals, output_closed};
 
-/// Variable that is set for a relayed command. Its value is the id of an upload, which stands for the files that the command names.
+/// Set for every relayed command. Its value is empty, or the id of the upload that holds the files
+/// that the command names.
 const RELAYED_VARIABLE: &str = "BATON_RELAYED";
 
-/// Variable with the service that a relayed command is about, by which the server finds the group.
+/// Holds the service of the laptop's project, by which the server finds the group.
 const SERVICE_VARIABLE: &str = "BATON_RELAYED_SERVICE";
 
-/// Variable with the [`ShellContext`] of a relayed command, as JSON.
+/// Holds the [`ShellContext`] of a relayed command, as JSON.
 const SHELL_CONTEXT_VARIABLE: &str = "BATON_RELAYED_READER";
 
 static SHELL_CONTEXT: OnceLock<ShellContext> = OnceLock::new();
 
-/// Returns the place of the person who has typed this command.
+/// Returns how the user who typed this command reaches the mesh. Suggested commands are adapted to
+/// it.
 pub fn shell_context() -> &'static ShellContext {
     SHELL_CONTEXT.get_or_init(|| {
         std::env::var(SHELL_CONTEXT_VARIABLE)
@@ -40,7 +44,8 @@ pub fn shell_context() -> &'static ShellContext {
     })
 }
 
-/// Says that the person is at this laptop.
+/// Sets the value that [`shell_context`] returns, on a laptop. Has no effect after the first call
+/// of either function.
 pub fn set_shell_context(context: ShellContext) {
     SHELL_CONTEXT.get_or_init(|| context);
 }
@@ -56,11 +61,12 @@ pub struct RelayedCommand {
 /// Standard input of a relayed command.
 #[derive(Debug)]
 pub enum RelayInput {
-    /// Nothing but a terminal.
+    /// No input, except that a terminal is passed through.
     Empty,
-    /// Input of this process.
+    /// The standard input of this process.
     Inherit,
-    /// Input of this process, for a secret. A person is asked for it, and the terminal does not show it.
+    /// The standard input of this process, for a secret. On a terminal, the user is prompted and
+    /// the input is not echoed.
     Secret,
     File(File),
     Text(String),
@@ -76,10 +82,12 @@ impl RelayedCommand {
         }
     }
 
-    /// Returns the command that a person has typed.
+    /// Returns the command that the user typed. Fails if it contains a repository URL with a
+    /// password.
     pub fn from_command_line() -> Result<Self, CommandError> {
         let args = command_line_args()?;
-        // `sudo` would write the password into the server's log before baton there could refuse it.
+        // `sudo` would write the password to the server's log before the server's baton could
+        // reject it.
         if let Some(repository) = args
             .iter()
             .take_while(|it| *it != "--")
@@ -94,19 +102,20 @@ impl RelayedCommand {
         Ok(Self::new(args))
     }
 
-    /// Returns that command for the files of an upload. This machine has fetched them, so the server needs no credentials.
+    /// Returns the user's command for uploaded files. Repository credentials are removed: this
+    /// machine has fetched the files, so the server needs none.
     pub fn for_upload(upload: ChunkHash) -> Result<Self, CommandError> {
         let args = command_line_args()?.into_iter().map(|it| Repository::without_credentials(&it));
         Ok(Self { upload: Some(upload), ..Self::new(args) })
     }
 
-    /// Returns the command without a word.
     pub fn without_arg(mut self, arg: &str) -> Self {
         self.args.retain(|it| it != arg);
         self
     }
 
-    /// Returns the command with another value for an option that it has.
+    /// Replaces the value of `option`. Does nothing if the command lacks the option, or if `value`
+    /// is `None`.
     pub fn with_option(mut self, option: &str, value: Option<&str>) -> Self {
         let is_option = |arg: &OsString| arg.to_string_lossy().split('=').next() == Some(option);
         if let Some((at, value)) = self.args.iter().position(is_option).zip(value) {
@@ -117,7 +126,7 @@ impl RelayedCommand {
         self
     }
 
-    /// Returns the command with a further option, if there is one.
+    /// Adds `option`, if any, after the other options and before `--`.
     pub fn with_extra_option(mut self, option: Option<String>) -> Self {
         let end = self.args.iter().position(|arg| arg == "--").unwrap_or(self.args.len());
         self.args.splice(end..end, option.map(Into::into));
@@ -128,7 +137,7 @@ impl RelayedCommand {
         Self { input, ..self }
     }
 
-    /// Returns the shell's words for the command.
+    /// Returns the quoted command line for the server's shell, with its environment variables.
     pub fn shell_command(&self) -> String {
         let args = String::from_iter(self.args.iter().map(|it| format!(" {}", quote_os_str(it))));
         format!(
@@ -139,7 +148,7 @@ impl RelayedCommand {
         )
     }
 
-    /// Runs the command with the output of this process, and returns how it has ended.
+    /// Runs the command on `server`, forwards its output, and returns its exit status.
     pub async fn status(self, server: &SshSession) -> Result<ExitStatus, CommandError> {
         let (script, stdin_is_terminal) =
             (format!("exec {}", self.shell_command()), io::stdin().is_terminal());
@@ -173,10 +182,11 @@ impl RelayedCommand {
     }
 }
 
-/// Time in which this process notices a signal.
+/// Maximum time until this process notices a signal.
 const SIGNAL_DELAY_MAX: std::time::Duration = std::time::Duration::from_millis(100);
 
-/// Passes on the output of a command on a server, and waits for its end. A signal ends `ssh`, and the end of the connection then ends the command.
+/// Forwards the output of a remote command, and waits for it to exit. A signal kills `ssh`, and the
+/// closed connection then stops the remote command.
 pub async fn wait(server: &SshSession, child: Child) -> Result<ExitStatus, CommandError> {
     let (mut signals, ssh) = (Signals::catch()?, Pid::from_child(&child));
     let status = tokio::select! {
@@ -187,7 +197,7 @@ pub async fn wait(server: &SshSession, child: Child) -> Result<ExitStatus, Comma
         }
         result = tokio::task::spawn_blocking(move || forward_output(child, &mut io::stdout(), &mut io::stderr())) => result.map_err(CommandError::error)?.map_err(CommandError::error)?,
     };
-    // Ctrl-C reaches `ssh`, too, which may end before the signal is noticed here.
+    // Ctrl-C also reaches `ssh`, which may exit before this process notices the signal.
     if status.code() == Some(crate::ssh::CONNECTION_FAILED_CODE)
         && let Ok(signal) = tokio::time::timeout(SIGNAL_DELAY_MAX, signals.next()).await
     {
@@ -202,7 +212,7 @@ fn command_line_args() -> Result<Vec<String>, CommandError> {
         .map_err(|arg| CommandError::refused(format!("{arg:?} is not text in UTF-8")))
 }
 
-/// Removes the options that name the server. An older baton there would not know them.
+/// Removes `--ssh` and `--mesh`, which an older baton on the server would reject.
 fn strip_laptop_options(args: Vec<String>) -> Vec<String> {
     let (mut args, mut kept) = (args.into_iter(), Vec::new());
     while let Some(arg) = args.next() {
@@ -216,12 +226,12 @@ fn strip_laptop_options(args: Vec<String>) -> Vec<String> {
     kept
 }
 
-/// Returns the upload that stands for the files of this command.
+/// Returns the id of the upload that holds this command's files, if a laptop has sent any.
 pub fn upload_id() -> Option<ChunkHash> {
     std::env::var(RELAYED_VARIABLE).ok()?.parse().ok()
 }
 
-/// Returns whether this command runs for a laptop.
+/// Returns whether a laptop has relayed this command.
 pub fn is_relayed() -> bool {
     std::env::var(RELAYED_VARIABLE).is_ok()
 }
@@ -234,7 +244,8 @@ pub fn project_service() -> Option<ServiceName> {
     }
 }
 
-/// Ends a relayed command with its connection. Only for one at a terminal does the system do that.
+/// Sends SIGHUP to this relayed command when its ssh connection closes. The system does that only
+/// for a command that has a terminal.
 pub async fn exit_on_disconnect() {
     if is_relayed() && !io::stdout().is_terminal() {
         output_closed().await;

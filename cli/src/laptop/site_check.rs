@@ -1,4 +1,5 @@
-//! Request for a site as a user makes it: by its public name, through firewalls and a CDN. Servers cannot see that way.
+//! Checks a site as a visitor reaches it: by its public name, through firewalls and a CDN. The
+//! servers cannot test that path themselves.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,13 +17,13 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use url::Url;
 
-/// Time limits for a name or a connection, and for an answer.
+/// Timeouts for a DNS lookup or a connection, and for the response.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const REDIRECTS_MAX: usize = 10;
 
-/// Words of rustls for a certificate that no machine would accept.
+/// Parts of rustls's error messages for a certificate that no client would accept.
 const INVALID_CERTIFICATE_ERRORS: [&str; 2] = ["certificate expired", "not valid for name"];
 
 const REDIRECT_LOOP_MESSAGE: &str = "is a loop of redirects";
@@ -30,16 +31,16 @@ const REDIRECT_LOOP_FIX: &str = "if a CDN is before the balancer, let it connect
 const SERVER_ERROR_FIX: &str =
     "check that the name leads to the balancer, and that a CDN or proxy before it can connect";
 
-/// Result of the request.
 pub enum SiteCheckResult {
     Reachable,
-    /// Users would get no page.
+    /// Visitors would get no page.
     Broken(Problem),
-    /// This machine cannot tell.
+    /// This machine cannot tell. Holds a message for the user.
     Unknown(String),
 }
 
-/// Returns the public address of a site that works on its balancer. A private one says nothing about users.
+/// Returns the public URL of a site that works on its balancer. A private address says nothing
+/// about what visitors get.
 pub fn public_url(views: &[SiteView]) -> Option<Url> {
     let view = views.iter().find(|view| view.problem.is_none() && !view.is_intended)?;
     let mut url = Url::parse(view.address.as_ref()?).ok()?;
@@ -53,7 +54,8 @@ pub fn public_url(views: &[SiteView]) -> Option<Url> {
     is_public.then_some(url)
 }
 
-/// Returns the public address of a group. A first release has had no regular visit yet.
+/// Returns a group's public URL. Right after the first release, no periodic visit has reported an
+/// address yet, so the group's first domain is used.
 pub fn group_public_url(status: &MeshStatus, name: &GroupName) -> Option<Url> {
     match status.sites.get(name.as_str()) {
         _ if status.group(name).is_some_and(|group| group.maintenance().is_some()) => None,
@@ -66,7 +68,7 @@ pub fn group_public_url(status: &MeshStatus, name: &GroupName) -> Option<Url> {
     }
 }
 
-/// Asks for a page, and follows its redirects within the site.
+/// Requests a page, and follows its redirects within the site.
 pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
     let broken = |what: &str, fix: &str| {
         SiteCheckResult::Broken(
@@ -114,7 +116,8 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
                 let addresses =
                     Vec::from_iter(resolved.iter().map(|at| at.ip().to_string())).join(", ");
                 return match timeout(CONNECT_TIMEOUT, TcpStream::connect(&*resolved)).await {
-                    // This machine may lack the certificate of a private authority.
+                    // TCP works, so TLS has failed. This machine may just not trust a private
+                    // certificate authority.
                     Ok(Ok(_)) if error.is_connect() && !error.is_timeout() => {
                         match http_client::describe_error(error) {
                             reason
@@ -159,7 +162,9 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
             .get("location")
             .filter(|_| status.is_redirection())
             .and_then(|to| url.join(to.to_str().ok()?).ok());
-        // A browser would come back with the cookie. A permanent redirect waits for none, and a CDN sets cookies of its own.
+        // A browser would send the cookie back, so following the redirect without it could look
+        // like a loop. A permanent redirect does not depend on a cookie, and a CDN may add cookies
+        // to any response.
         let may_need_cookie =
             headers.contains_key("set-cookie") && !matches!(status.as_u16(), 301 | 308);
         match next.filter(|next| site_of(next) == site_of(page) && !may_need_cookie) {
@@ -170,7 +175,8 @@ pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
     broken(REDIRECT_LOOP_MESSAGE, REDIRECT_LOOP_FIX)
 }
 
-/// Asks for a page whose certificate this machine does not trust. The request has no secret, and a good answer proves nothing.
+/// Requests a page without verifying its certificate. The request holds no secret, and the caller
+/// does not trust a successful response.
 async fn request_unverified(page: &Url) -> Option<VisitResponse> {
     let authority = format!("{}:{}", page.host_str()?, page.port_or_known_default()?);
     let headers = [("host".to_owned(), page.authority().to_owned())].into();

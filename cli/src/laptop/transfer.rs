@@ -1,4 +1,5 @@
-//! Files that a command of a laptop names: to the server, and from it.
+//! Uploads the files that a laptop's command names to the server, and downloads files from the
+//! server.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, ErrorKind};
@@ -19,7 +20,7 @@ use crate::ssh::shell::forward_output;
 use crate::ssh::{Input, ScriptOutput, SshSession, last_line};
 use crate::terminal::output::eprint_line;
 
-/// Uploads files, and returns the typed command for them.
+/// Uploads `source`, and returns the user's command, set up to use that upload.
 pub fn upload(
     globals: &GlobalOptions,
     server: &SshSession,
@@ -75,7 +76,7 @@ pub fn uploaded_source() -> Result<Option<ReleaseSource>, CommandError> {
     UploadCache::open_default()?.assemble(upload).map(Some)
 }
 
-/// Returns a file that the command names, as something to upload.
+/// Returns a single file as a source to upload. Fails if `path` is not a file.
 pub fn file_source(path: &Path) -> Result<ReleaseSource, CommandError> {
     let source = ReleaseSource::from_local_path(&path.to_string_lossy())?;
     source
@@ -85,7 +86,8 @@ pub fn file_source(path: &Path) -> Result<ReleaseSource, CommandError> {
         .ok_or_else(|| CommandError::refused(format!("{} is not a file", path.display())))
 }
 
-/// Runs a script whose output goes into a file. Returns the JSON in the last line of its errors, and prints the lines before that.
+/// Runs a script on `server`, and writes its standard output to `file`. Returns the JSON on the
+/// last line of its standard error, and prints the lines before it.
 pub fn download(server: &SshSession, script: &str, mut file: File) -> Result<Value, CommandError> {
     let (child, mut stderr) = (server.start(script, Input::Empty)?, Vec::new());
     let status = tokio::task::block_in_place(|| forward_output(child, &mut file, &mut stderr));

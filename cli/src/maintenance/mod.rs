@@ -1,6 +1,9 @@
-//! Maintenance of servers, under the same caps as rollouts. `baton guard`, `baton drain` and `baton upgrade` share this.
+//! Takes servers out of service for maintenance, under the same caps as rollouts. Shared by
+//! `baton guard`, `baton drain` and `baton upgrade`.
 //!
-//! * [`permit`]: the permit for work on this server; [`wait`]: follows a maintenance until it reaches a state; [`queue`]: work on each server of a group
+//! - [`permit`]: gets and returns the permit for work on this server
+//! - [`wait`]: polls a maintenance until it reaches a state
+//! - [`queue`]: runs work on all servers of a group, a few at a time
 
 pub mod permit;
 pub mod queue;
@@ -18,19 +21,20 @@ use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
 use baton_rollout::cluster::policy::CapError;
 use baton_rollout::legacy_text::UPGRADE;
 
-/// Time in which the leader has a report from after the end of a maintenance. The permit can close before the first one of a new daemon.
+/// How long to wait for the leader to get a health report from after the maintenance. The permit
+/// can close before a restarted daemon has sent its first report.
 const HEALTH_REPORT_TIMEOUT: Duration = HEALTH_REPORT_AGE_MAX.saturating_mul(2);
 
-/// Pause between two looks at the services.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Words of the failures that come after the work. The exit code of `guard` may also be that of its command.
+/// Phrases that identify failures that occur after the work is done. The exit code cannot identify
+/// them, because `baton guard` also passes on the exit code of its command.
 pub const COMMAND_SUCCEEDED_MESSAGE: &str = "the command has succeeded, but";
 pub const PARTLY_BACK_MESSAGE: &str = "is over, but not all of its services are in use";
 
 /// Work for which a server needs a permit.
 pub enum MaintenanceWork {
-    /// Command, or a person's reason.
+    /// A command line, or a reason that the admin gave.
     Described(String),
     Reboot,
     /// Upgrade of baton to this version.
@@ -38,18 +42,18 @@ pub enum MaintenanceWork {
 }
 
 impl MaintenanceWork {
-    /// Returns the description that the log has.
+    /// Returns the description that is stored in the log.
     fn description(&self) -> String {
         match self {
             Self::Described(text) => text.clone(),
             Self::Reboot => "reboot".to_owned(),
-            // The daemon that is replaced may know an upgrade only by these words.
+            // The daemon that is being replaced may recognize an upgrade only by this text.
             Self::Upgrade(version) => format!("{UPGRADE}{version}"),
         }
     }
 }
 
-/// Requests maintenance of a server, by default of the one whose daemon is asked.
+/// Requests maintenance of `node`. `None` means the server of the daemon that `client` talks to.
 pub async fn request(
     client: &ApiClient,
     node: Option<NodeName>,
@@ -75,13 +79,13 @@ pub async fn request(
         request.node.map(|name| name.to_string()).or(client.status().await?.node)
         && let Some(group) = group_relying_on(client, &server).await?
     {
-        // The stored words advise a second port, which helps only a rollout.
+        // The daemon's message suggests a second port, which helps only a rollout.
         return Err(CommandError::refused(format!(
             "{server} is the only server of {group}, so no other one can take its users. To accept that, do the work without baton, or allow it for good: baton group set {group} --allow-downtime"
         )));
     }
     let accepted = response.map_err(|failed| match failed.exit {
-        // The log may take the request later, when nobody waits for it any more.
+        // The request may still be committed later, when no command is waiting for it.
         Exit::NoQuorum => CommandError {
             message: format!(
                 "{}; the request may still come through later: then baton status shows it, and baton return withdraws it",
@@ -94,7 +98,8 @@ pub async fn request(
     accepted.maintenance.ok_or_else(|| CommandError::error("the daemon names no maintenance"))
 }
 
-/// Returns a group whose only server this is, and that allows no downtime. Such a server gets no permit for maintenance.
+/// Returns a group that has `server` as its only server and allows no downtime. Such a server gets
+/// no permit for maintenance.
 pub async fn group_relying_on(
     client: &ApiClient,
     server: &str,
@@ -109,7 +114,8 @@ pub async fn group_relying_on(
     Ok(groups.pop().map(|group| group.name))
 }
 
-/// Checks that all services of a server are in use after its maintenance. The permit may have closed without them.
+/// Checks that all services of a server are in use after its maintenance. The permit may have
+/// closed without them.
 pub async fn check_services(client: &ApiClient, server: &str) -> Result<(), CommandError> {
     let deadline = Instant::now() + HEALTH_REPORT_TIMEOUT;
     loop {
@@ -127,7 +133,7 @@ async fn check_last_report(client: &ApiClient, server: &str) -> Result<(), Comma
         .iter()
         .filter_map(|group| Some(format!("{}: {}", group.name, group.unavailable.get(server)?)));
     let unavailable: Vec<_> = unavailable.collect();
-    // A rollout may have continued with this server at once.
+    // A rollout may have taken a new permit for this server right away.
     let permits = client.permits().await?;
     if unavailable.is_empty() || permits.iter().any(|permit| permit.node == server) {
         return Ok(());

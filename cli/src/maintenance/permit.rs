@@ -1,4 +1,5 @@
-//! Permit for work on this server: the wait for it, and its end.
+//! Gets the permit to take this server out of service, and returns the server to service after the
+//! work.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -17,10 +18,10 @@ use crate::terminal::signals::Signals;
 /// How long the services have to get ready after the command.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How long to repeat a report that does not reach the log. The command may have restarted the daemon.
+/// How long to retry a report that does not reach the log. The user's command may have restarted
+/// the daemon.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause before a report is repeated.
 const REPORT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Requests maintenance of this server, and waits until the work may begin.
@@ -40,7 +41,8 @@ pub async fn take_permit(
     await_permit(globals, signals, (server, id), consequence, timeout).await
 }
 
-/// Like [`take_permit`], but goes on under the permit of an earlier attempt at the same work, if that has left the server out of service.
+/// Like [`take_permit`], but reuses the permit of an earlier attempt at the same work, if that
+/// attempt left the server out of service.
 pub async fn resume_or_take_permit(
     globals: &GlobalOptions,
     signals: &mut Signals,
@@ -62,7 +64,8 @@ pub async fn resume_or_take_permit(
     }
 }
 
-/// Waits for the permit of a request, and withdraws the request if it does not come. `consequence` says what then fails to happen.
+/// Waits for the permit of a request, and withdraws the request on a timeout or a signal.
+/// `consequence` is the part of the error message that says what was skipped.
 pub async fn await_permit(
     globals: &GlobalOptions,
     signals: &mut Signals,
@@ -92,7 +95,7 @@ pub async fn await_permit(
     }
 }
 
-/// Returns the services of the server after the command has succeeded.
+/// Reports that the command has succeeded, and waits until the server's services are back in use.
 pub async fn finish(
     globals: &GlobalOptions,
     signals: &mut Signals,
@@ -117,7 +120,7 @@ pub async fn finish(
     }
 }
 
-/// Reports the state of the work, and repeats this while the log cannot be reached.
+/// Reports the state of the work, and retries while the log is unreachable.
 pub async fn report_with_retry(
     globals: &GlobalOptions,
     id: MaintenanceId,
@@ -129,7 +132,7 @@ pub async fn report_with_retry(
         let Err(failed) = report(&globals.client(), None, Some(id), state.clone()).await else {
             return Ok(());
         };
-        // Refused: the maintenance is over already.
+        // A rejection means that the maintenance has already finished.
         if failed.exit == Exit::Refused {
             return Ok(());
         }

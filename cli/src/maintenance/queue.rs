@@ -1,4 +1,5 @@
-//! Work on each server of a group in turn. Each server asks for its own permit, so the mesh keeps the cap; this only decides who may ask.
+//! Runs maintenance on all servers of a group, a few at a time. Each server requests its own
+//! permit, so the mesh enforces the cap. This module only decides when a server may request one.
 
 use std::time::Instant;
 
@@ -11,16 +12,17 @@ use crate::options::global::GlobalOptions;
 use crate::ssh::steps::MeshHandle;
 use crate::terminal::output::printable;
 
-/// Servers that are still to take their turn.
+/// The servers that still need the work.
 pub struct MaintenanceQueue {
     pub remaining: Vec<String>,
-    /// Number of all servers, with those that an earlier command has finished.
+    /// Number of all servers, including those that an earlier command has finished.
     pub total: usize,
     concurrency: usize,
 }
 
 impl MaintenanceQueue {
-    /// Returns all servers of a group. One that is out of service comes first, because it uses up the cap.
+    /// Queues all servers of a group. A server that is out of service comes first, because it
+    /// already counts against the cap.
     pub async fn for_group(
         mesh: &MeshHandle,
         status: &baton_api::view::MeshStatus,
@@ -42,7 +44,9 @@ impl MaintenanceQueue {
         })
     }
 
-    /// Lets the first server work alone, and then as many as the cap allows. After a failure, none begins. `work` gives the words for its end.
+    /// Runs `work` on the first server alone, and then on as many at once as the cap allows. After
+    /// a failure, no further server starts. `work` returns the message to print when its server is
+    /// done.
     pub async fn run<F>(
         self,
         globals: &GlobalOptions,

@@ -1,4 +1,4 @@
-//! Wait for a state of a maintenance.
+//! Polls a server's maintenance until the work may start, or until the maintenance has finished.
 
 use std::time::{Duration, Instant};
 
@@ -10,16 +10,15 @@ use crate::options::global::GlobalOptions;
 use crate::terminal::output::{OutputFormat, eprint_line};
 use crate::terminal::signals::Signals;
 
-/// Interval at which the maintenance is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long the daemon may be unreachable, as while it is updated.
+/// How long the daemon may be unreachable, for example during its upgrade.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Maximum age of the daemon's answer when the work begins. The server may have been returned since.
+/// Maximum age of the response on which the work starts. After an older one, the server may already
+/// be back in service.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Awaited state of a maintenance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MaintenanceGoal {
     /// Nobody uses the server.
@@ -28,19 +27,18 @@ pub enum MaintenanceGoal {
     Finished,
 }
 
-/// End of a wait.
 #[derive(Debug)]
 pub enum WaitOutcome {
-    /// The maintenance has reached its goal.
     Reached,
-    /// The maintenance ended before it reached its goal, because a person has returned the server.
+    /// An admin returned the server to service before the goal was reached.
     Returned,
-    /// The time is up, the drain took too long, or a signal has interrupted the wait. The text is the last obstacle.
+    /// The wait timed out, the drain took too long, or a signal arrived. Holds the last known
+    /// blocker.
     Interrupted(Option<String>),
 }
 
-/// Waits until the maintenance reaches `goal`, and reports each change on standard error. The command under guard owns
-/// standard output.
+/// Waits until the maintenance reaches `goal`. Prints each change to standard error, because
+/// standard output belongs to the command that `baton guard` runs.
 pub async fn wait(
     globals: &GlobalOptions,
     signals: &mut Signals,
@@ -57,7 +55,7 @@ pub async fn wait(
                 last_response_at = requested_at;
                 let view = all.into_iter().find(|view| view.id == id);
                 match (goal, view.as_ref().map(|view| view.state)) {
-                    // The work must not begin if the signal came while the daemon was asked.
+                    // The work must not start if a signal arrived during the request.
                     (MaintenanceGoal::OutOfService, Some(MaintenanceState::Out))
                         if signals.has_arrived().await =>
                     {
@@ -68,13 +66,14 @@ pub async fn wait(
                         view.iter().for_each(|view| print_open_connections(globals.output, view));
                         return Ok(WaitOutcome::Reached);
                     }
-                    // Meanwhile the server holds a place under the cap, perhaps for a balancer that never stops sending.
+                    // A draining server counts against the cap, and a balancer may never stop
+                    // sending to it.
                     (MaintenanceGoal::OutOfService, Some(MaintenanceState::Draining))
                         if view.as_ref().is_some_and(|view| view.overdue) =>
                     {
                         return Ok(WaitOutcome::Interrupted(view.and_then(|view| view.reason)));
                     }
-                    // The node that is asked may not have the request yet, if no leader answers.
+                    // If no leader responds, the queried node may not know of the request yet.
                     (MaintenanceGoal::OutOfService, None) if last.is_none() => {}
                     (MaintenanceGoal::OutOfService, None | Some(MaintenanceState::Returning)) => {
                         return Ok(WaitOutcome::Returned);

@@ -1,4 +1,4 @@
-//! File with the document of a group.
+//! Reads a group's document (its settings in declarative form) from a file.
 
 use std::path::Path;
 
@@ -6,7 +6,8 @@ use baton_api::exit::{CommandError, Exit};
 use baton_files::text_file;
 use baton_rollout::cluster::document::{DOCUMENT_BYTES_MAX, GroupDocument};
 
-/// Reads a file in TOML, or in JSON as Ansible, Puppet and Chef write it. `-` stands for standard input.
+/// Reads a document in TOML, or in JSON as Ansible, Puppet and Chef write it. The path `-` means
+/// standard input.
 pub fn read(file: &Path) -> Result<GroupDocument, CommandError> {
     let (name, text) = match file == Path::new("-") {
         true => {
@@ -36,7 +37,8 @@ pub fn read(file: &Path) -> Result<GroupDocument, CommandError> {
     checked.map_err(|reason| CommandError::refused(format!("{name}: {reason}")))
 }
 
-/// Returns the refusal of a file that may undo the change which has led to this generation.
+/// Returns the error for a file that is older than the group's current `generation`. Applying it
+/// could undo a later change.
 pub fn outdated_file_error(generation: u64) -> CommandError {
     let message = format!(
         "nothing was changed. If the difference above is right, write generation = {generation} into the file, or remove that line"

@@ -15,7 +15,7 @@ use crate::options::global::GlobalOptions;
 use crate::provision::servers;
 use crate::ssh::steps::SetupStep;
 
-/// Word that takes the domains or the certificate from a group.
+/// Keyword that removes a group's domains or certificate.
 const NONE: &str = "none";
 
 /// Options for the site that baton writes on the balancers.
@@ -45,7 +45,7 @@ pub struct SiteFileOptions {
     pub lines: super::snippets::SnippetsOption,
 }
 
-/// Value of `--domain`; `None` for the word none.
+/// One value of `--domain`; `None` for the keyword `none`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct DomainArg(Option<Domain>);
 
@@ -53,7 +53,7 @@ fn parse_domain(text: &str) -> Result<DomainArg, String> {
     Domain::parse_or_none(text).map(DomainArg)
 }
 
-/// Effect of `--domain` on the present domains.
+/// How `--domain` combines with a group's current domains.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum DomainMerge {
     Add,
@@ -66,7 +66,8 @@ impl DomainOptions {
         !self.domains.is_empty() || !self.files.certificate.is_empty()
     }
 
-    /// Returns the domains that a group is to have; `None` if no option is given.
+    /// Returns the group's domains after applying these options. Returns `None` if neither option
+    /// is given.
     pub fn apply_to(
         &self,
         before: &GroupDomains,
@@ -109,7 +110,7 @@ impl DomainOptions {
             return Ok(None);
         }
         let read = |path: &PathBuf| {
-            // The shell expands no `~` after a comma.
+            // The shell does not expand a `~` that follows a comma.
             let in_home = path
                 .strip_prefix("~")
                 .ok()
@@ -125,7 +126,7 @@ impl DomainOptions {
             .map_err(|reason| CommandError::refused(format!("--certificate: {reason}")))
     }
 
-    /// Refuses `--certificate` where a group's file says otherwise.
+    /// Rejects a `--certificate` that contradicts `own_certificate` in the group's document.
     pub fn check_matches_document(&self, document: &GroupDocument) -> Result<(), CommandError> {
         match self.files.certificate.is_empty()
             || self.has_certificate_files() == document.own_certificate
@@ -138,7 +139,8 @@ impl DomainOptions {
     }
 }
 
-/// Asks balancers for the certificate that a person has given them. The plan of a server that lacks it says what to do if none answers.
+/// Fetches the group's custom certificate from the first balancer that has it. If none responds,
+/// the provisioning plan of a server that needs the certificate says what to do.
 pub async fn fetch_certificate(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -150,7 +152,8 @@ pub async fn fetch_certificate(
             .run_step::<Option<CertificateBundle>>(SetupStep::Certificate(group.clone()))
             .await
         {
-            // That server may be compromised, so only what reads as a certificate and its key goes on.
+            // That server may be compromised, so pass on only what parses as a certificate and its
+            // key.
             return CertificateBundle::from_pem(bundle.text()).ok();
         }
     }

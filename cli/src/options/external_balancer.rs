@@ -1,4 +1,5 @@
-//! Options `--behind` and `--front-port`.
+//! Options `--behind` and `--front-port`, for a group behind an external balancer that baton cannot
+//! read or control, such as a cloud provider's.
 
 use baton_api::exit::CommandError;
 use baton_base::collect::CollectTree as _;
@@ -18,7 +19,7 @@ pub struct ExternalBalancerOptions {
     front_port: Option<u16>,
 }
 
-/// Value of `--behind`; `None` for the word none.
+/// One value of `--behind`; `None` for the keyword `none`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct NetworkArg(Option<IpNetwork>);
 
@@ -27,12 +28,11 @@ fn parse_network(text: &str) -> Result<NetworkArg, String> {
 }
 
 impl ExternalBalancerOptions {
-    /// Returns whether any of the options is given.
     pub fn is_any_set(&self) -> bool {
         !self.behind.is_empty() || self.front_port.is_some()
     }
 
-    /// Returns the outer balancer after these options.
+    /// Returns the external balancer that results from applying these options to the current one.
     pub fn apply_to(
         &self,
         current: Option<&ExternalBalancer>,
@@ -53,7 +53,7 @@ impl ExternalBalancerOptions {
     }
 }
 
-/// Returns what a person has to set in the outer balancer.
+/// Returns what the admin has to configure in the external balancer.
 pub fn setup_instructions(behind: &ExternalBalancer) -> String {
     format!(
         "let your balancer send to port {} of each server by HTTP, and check {HEALTH_PATH} there",

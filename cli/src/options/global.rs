@@ -1,4 +1,4 @@
-//! Options that all commands share.
+//! Global options, which every command accepts.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,18 +46,19 @@ pub struct GlobalOptions {
     pub outside: Option<ApiClient>,
 }
 
-/// An empty text stands for this machine.
+/// Parses a value of `--ssh`. An empty value means this machine.
 fn destination_or_none(text: &str) -> Result<String, String> {
     if text.trim().is_empty() { Ok(String::new()) } else { parse_destination(text.trim()) }
 }
 
 impl GlobalOptions {
-    /// Returns the servers of `--ssh`.
+    /// Returns the servers that `--ssh` names. A relayed command has none.
     pub fn ssh_servers(&self) -> impl Iterator<Item = &String> {
         self.ssh.iter().filter(|it| !it.is_empty() && !relay::is_relayed())
     }
 
-    /// Returns whether the options say that a node of this machine is meant.
+    /// Returns whether the options select a node on this machine, so that saved servers must not be
+    /// used.
     pub fn targets_local_node(&self) -> bool {
         let is_ssh_set = !self.ssh.is_empty() || std::env::var_os("BATON_SSH").is_some();
         is_ssh_set || self.socket.is_some() || self.data_dir != Path::new(DATA_DIR)
@@ -68,7 +69,8 @@ impl GlobalOptions {
         self.outside.clone().unwrap_or_else(|| ApiClient::Local(self.socket_path()))
     }
 
-    /// Refuses the first of these options that is given, if the command has only a key.
+    /// Fails if the command works through `--remote` and one of `options` is set. Each pair is an
+    /// option's name and whether it is set.
     pub fn reject_with_remote(&self, options: &[(&str, bool)]) -> Result<(), CommandError> {
         match options.iter().find(|(_, is_given)| *is_given && self.outside.is_some()) {
             Some((option, _)) => Err(CommandError::refused(format!(
@@ -78,7 +80,7 @@ impl GlobalOptions {
         }
     }
 
-    /// Returns this command as the code that works for it sees it.
+    /// Returns the context that the library crates need to work for this command.
     pub fn client_context(&self) -> ClientContext {
         ClientContext {
             client: self.client(),
@@ -88,12 +90,12 @@ impl GlobalOptions {
         }
     }
 
-    /// Prints a line about the progress, if a person reads the output.
+    /// Prints a progress line, unless the output is JSON.
     pub fn print_progress(&self, text: impl FnOnce() -> String) {
         self.client_context().print_progress(text);
     }
 
-    /// Returns the path of the socket on which the node of this machine answers.
+    /// Returns the API socket of the node on this machine.
     pub fn socket_path(&self) -> PathBuf {
         let socket = self.socket.clone();
         socket.unwrap_or_else(|| self.data_dir.join(SOCKET_NAME))

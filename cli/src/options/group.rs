@@ -1,4 +1,4 @@
-//! Option `-g`, which may be left out if only one group can be meant.
+//! Option `-g`, which selects a group. It may be omitted if only one group can be meant.
 
 use baton_api::client::ApiClient;
 use baton_api::exit::CommandError;
@@ -16,12 +16,14 @@ pub struct GroupOption {
 }
 
 impl GroupOption {
-    /// Returns the group that is named, or else the only one of the key, the mesh or the present project.
+    /// Returns the group that `-g` names. The default is the only group of the key, of the mesh, or
+    /// of the current project's service.
     pub async fn resolve(self, client: &ApiClient) -> Result<GroupName, CommandError> {
         self.resolve_for(client, project_service().as_ref()).await
     }
 
-    /// Like [`Self::resolve`], for a command that could harm the service of another project: its group must be named.
+    /// Like [`Self::resolve`], for a command that could harm another project's service. A group
+    /// that runs another service must be named explicitly.
     pub async fn resolve_strict(self, client: &ApiClient) -> Result<GroupName, CommandError> {
         let (Some(service), None, None) = (project_service(), &self.group, client.remote()) else {
             return self.resolve(client).await;
@@ -36,7 +38,7 @@ impl GroupOption {
         }
     }
 
-    /// Like [`Self::resolve`], for the project of this service.
+    /// Like [`Self::resolve`], with an explicit `service` instead of the current project's.
     pub async fn resolve_for(
         self,
         client: &ApiClient,
@@ -49,12 +51,12 @@ impl GroupOption {
         }
     }
 
-    /// Like [`Self::resolve`], for these groups.
+    /// Like [`Self::resolve`], for groups that are already fetched.
     pub fn select(self, groups: &[GroupView]) -> Result<GroupName, CommandError> {
         self.select_for(groups, project_service().as_ref())
     }
 
-    /// Like [`Self::resolve_for`], for these groups.
+    /// Like [`Self::resolve_for`], for groups that are already fetched.
     pub fn select_for(
         self,
         groups: &[GroupView],
@@ -67,11 +69,11 @@ impl GroupOption {
     }
 }
 
-/// Advice for a project that is about to land in the group of another one.
+/// Hint for a project that is about to be deployed to another project's group.
 pub const NEW_GROUP_HINT: &str =
     "For the commands that give it a group of its own: baton new --dry-run";
 
-/// Returns the service that a group runs, if no group runs that of the project.
+/// Returns the service of the group `name`, unless some group runs `service`.
 pub fn other_service<'a>(
     groups: &'a [GroupView],
     name: &GroupName,
@@ -81,8 +83,8 @@ pub fn other_service<'a>(
     groups.iter().find(|group| group.name == name.as_str() && !has_group)?.service.as_deref()
 }
 
-/// Chooses among groups with their services. One that has none yet may be meant for any project, such as a new `production` beside
-/// `staging`, so it is never passed over.
+/// Chooses among pairs of a group and its service. A group without a service is always a candidate,
+/// because it may be meant for any project: for example, a new `production` beside `staging`.
 fn choose(
     groups: &[(&str, Option<&str>)],
     service: Option<&str>,

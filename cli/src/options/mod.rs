@@ -1,4 +1,4 @@
-//! Options that several commands have, and the parsers of their values.
+//! Command-line options that several commands share, and the parsers of their values.
 
 pub mod document;
 pub mod domain;

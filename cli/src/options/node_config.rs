@@ -1,4 +1,4 @@
-//! Configuration of the daemon, from its file, the environment and the options.
+//! Loads the daemon's configuration from its file, the environment and the command line.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use baton_host::config::Config;
 
 use crate::options::global::GlobalOptions;
 
-/// Reads the config of the daemon. `flag` returns the value that the command line gives to a key.
+/// Loads the daemon's configuration. `flag` returns the value that the command line sets for a key.
 pub fn load_config(
     globals: &GlobalOptions,
     file: Option<PathBuf>,

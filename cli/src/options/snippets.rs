@@ -1,4 +1,4 @@
-//! Option `--lines`: a directory with a person's own lines for nginx and PHP.
+//! Option `--lines`: a directory with the admin's config snippets for nginx and PHP.
 
 use std::path::{Path, PathBuf};
 
@@ -23,7 +23,7 @@ impl SnippetsOption {
         self.lines.is_some()
     }
 
-    /// Reads the files; `None` without the option.
+    /// Reads the snippets; `None` if the option is absent.
     pub fn read(&self) -> Result<Option<ConfigSnippets>, CommandError> {
         let read = |directory: &Path| {
             let mut snippets = ConfigSnippets::default();
@@ -81,7 +81,7 @@ fn read_directory(
     snippets.check()
 }
 
-/// Whether an editor, a file manager or git has left a file.
+/// Returns whether a file is left over from an editor, a file manager or git, or is a README.
 fn is_ignored(name: &str) -> bool {
     [".git", "._", ".#", ".DS_Store", "README", "Thumbs.db"]
         .iter()

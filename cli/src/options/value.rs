@@ -14,7 +14,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     duration::parse(text).map_err(|error| error.to_string())
 }
 
-/// Parses a value of an enum by its name in the API.
+/// Returns a parser for an enum, by the names that its variants have in the API.
 pub fn enum_parser<T: DeserializeOwned + Clone + Send + Sync + 'static>(
     names: impl Into<PossibleValuesParser>,
 ) -> impl TypedValueParser<Value = T> {
@@ -32,7 +32,8 @@ pub struct Percent {
     has_sign: bool,
 }
 
-/// Parses a percentage, with or without its sign. After a last comma, there is none.
+/// Parses a percentage, with or without `%`. Returns `None` for the empty item after a trailing
+/// comma.
 pub fn parse_percent(text: &str) -> Result<Option<Percent>, String> {
     if text.trim().is_empty() {
         return Ok(None);
@@ -42,7 +43,8 @@ pub fn parse_percent(text: &str) -> Result<Option<Percent>, String> {
     Ok(Some(Percent { value, has_sign: text.contains('%') }))
 }
 
-/// Returns the numbers of a list. Refuses one such as `2,5%,100%`, whose first comma may be a decimal one.
+/// Returns the numbers of a list. Rejects a list such as `2,5%,100%`, whose first comma may be a
+/// decimal comma.
 pub fn percentages(list: &[Option<Percent>]) -> Result<Vec<u8>, String> {
     let list = Vec::from_iter(list.iter().flatten());
     match list.windows(3).find(|it| !it[0].has_sign && it[1].has_sign) {
@@ -63,14 +65,14 @@ pub fn parse_count(text: &str) -> Result<u32, String> {
         .ok_or_else(|| "write a number of servers, such as 2".to_owned())
 }
 
-/// Parses an item of a list, which people write with spaces after the commas.
+/// Parses an item of a list, ignoring the spaces that users write after commas.
 pub fn parse_item<T: FromStr>(text: &str) -> Result<T, T::Err> {
     text.trim().parse()
 }
 
-/// Reads the first line of standard input that is not empty, without a byte order mark.
+/// Reads the first non-empty line of standard input, and strips a byte order mark.
 pub fn read_stdin_line() -> io::Result<String> {
-    /// Bytes that are read. Keys and tokens are shorter.
+    /// Keys and tokens are shorter than this.
     const BYTES_MAX: u64 = 64 * 1024;
     let lines = io::stdin().lock().take(BYTES_MAX).lines();
     let mut lines =

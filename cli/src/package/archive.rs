@@ -1,4 +1,4 @@
-//! Archive for any Linux: one directory with the program and its documents.
+//! The `.tar.gz` for any Linux: one directory with the binary and its documentation.
 
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -13,7 +13,6 @@ use super::contents::{DOC_DIR, PackageContents};
 use super::selection::BYTES_MAX;
 use super::{INSTALLED_PATH, NAME};
 
-/// Returns the name of the file.
 pub fn file_name(version: &str, processor: Architecture) -> String {
     format!("{NAME}-{version}-linux-{processor}.tar.gz")
 }
@@ -33,7 +32,7 @@ pub fn build(
     Ok((name, contents.tar(&files, compression)?))
 }
 
-/// Writes the program of an archive to a file, and returns its version.
+/// Extracts the binary from an archive to the file `to`, and returns its version.
 pub fn extract(archive: &Path, to: &Path) -> io::Result<String> {
     let mut archive =
         tar::Archive::new(GzDecoder::new(std::fs::File::open(archive)?).take(BYTES_MAX));
@@ -45,7 +44,7 @@ pub fn extract(archive: &Path, to: &Path) -> io::Result<String> {
             found = Some(version);
         }
     }
-    // The checksum of gzip is its last field.
+    // Read to the end, because the gzip checksum is the last field.
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
     found.ok_or_else(|| {
         io::Error::other("this archive has no file baton-VERSION-linux-PROCESSOR/baton")

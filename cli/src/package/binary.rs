@@ -1,4 +1,4 @@
-//! Program file of baton, and what it needs of a machine.
+//! Reads a baton binary, and finds the CPU and the glibc version that it requires.
 
 use std::fmt;
 use std::io;
@@ -9,10 +9,9 @@ use elf::ElfBytes;
 use elf::abi::{EM_AARCH64, EM_X86_64, VER_FLG_WEAK};
 use elf::endian::AnyEndian;
 
-/// File of the running program, also after an upgrade has replaced it.
+/// The running binary. This path works even after an upgrade has replaced the file.
 pub const CURRENT_EXE: &str = "/proc/self/exe";
 
-/// Kind of processor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Architecture {
     X86_64,
@@ -20,7 +19,7 @@ pub enum Architecture {
 }
 
 impl Architecture {
-    /// Reads the name that `uname`, RPM or Debian has for it.
+    /// Parses the name that `uname`, RPM or Debian uses.
     pub fn parse(name: &str) -> Result<Self, String> {
         match name {
             "x86_64" | "amd64" => Ok(Self::X86_64),
@@ -46,12 +45,12 @@ impl fmt::Display for Architecture {
     }
 }
 
-/// Version of the GNU C library.
+/// Major and minor version of the GNU C library.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GlibcVersion(pub u32, pub u32);
 
 impl GlibcVersion {
-    /// Reads the first two numbers of a version such as `2.2.5`.
+    /// Parses the first two numbers of a version such as `2.2.5`.
     pub fn parse(version: &str) -> Option<Self> {
         let mut numbers = version.split('.').map(str::parse);
         Some(Self(numbers.next()?.ok()?, numbers.next()?.ok()?))
@@ -64,19 +63,18 @@ impl fmt::Display for GlibcVersion {
     }
 }
 
-/// Needs of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BinaryRequirements {
     pub architecture: Architecture,
-    /// Oldest library with which it starts; `None` if any will do, or if the package manager checks that.
+    /// Oldest glibc with which the binary starts. `None` if any will do, or if the package manager
+    /// checks it.
     pub glibc: Option<GlibcVersion>,
 }
 
-/// Content of a program file.
 pub struct BatonBinary {
     pub bytes: Vec<u8>,
     pub requirements: BinaryRequirements,
-    /// Time of its last change, in seconds since 1970. All files of its packages get that time.
+    /// Modification time in seconds since the Unix epoch. All files of a package get this time.
     pub modified: u64,
 }
 

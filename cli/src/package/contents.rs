@@ -1,4 +1,4 @@
-//! Files of an installed baton.
+//! The files that a package of baton installs.
 
 use std::borrow::Cow;
 use std::fs::Permissions;
@@ -14,14 +14,15 @@ use flate2::write::GzEncoder;
 
 use super::{BatonBinary, INSTALLED_PATH, NAME};
 
-/// Directory of the license and of the documents that a release adds.
+/// Directory of the license, and of the documentation that a published package adds.
 pub const DOC_DIR: &str = "/usr/share/doc/baton";
 
 const UNIT_DIR: &str = "/usr/lib/systemd/system";
 
 const SHARE_DIR: &str = "/usr/share/baton";
 
-/// Names a file of the repository, with its place and its mode on a server.
+/// Embeds a file of the repository. Expands to its directory, name and mode on a server, and its
+/// text.
 macro_rules! embed {
     ($directory:expr, $source:literal, $name:literal, $mode:literal) => {
         ($directory, $name, $mode, include_str!(concat!("../../../", $source, $name)))
@@ -42,7 +43,8 @@ const EMBEDDED_FILES: [(&str, &str, u32, &str); 11] = [
     embed!(DOC_DIR, "", "LICENSE", 0o644),
 ];
 
-/// Debian's zsh reads the first of its two places, and that of other systems the second.
+/// Paths of the shell completions. zsh has two: Debian uses the first, and other systems the
+/// second.
 const COMPLETIONS: [(Shell, &str); 4] = [
     (Shell::Bash, "/usr/share/bash-completion/completions/baton"),
     (Shell::Fish, "/usr/share/fish/vendor_completions.d/baton.fish"),
@@ -50,17 +52,17 @@ const COMPLETIONS: [(Shell, &str); 4] = [
     (Shell::Zsh, "/usr/share/zsh/site-functions/_baton"),
 ];
 
-/// File with its absolute path.
+/// A file in a package, with its absolute path.
 pub struct PackageFile<'a> {
     pub path: Cow<'a, str>,
     pub mode: u32,
     pub bytes: Cow<'a, [u8]>,
 }
 
-/// Content of a package, in any format.
+/// The files of a package, independent of its format.
 pub struct PackageContents {
     pub binary: BatonBinary,
-    /// Number that tells the packages of one version apart.
+    /// Package revision, which distinguishes packages of the same version.
     pub revision: u32,
     other_files: Vec<PackageFile<'static>>,
 }
@@ -105,7 +107,7 @@ impl PackageContents {
         Ok(Self { binary, revision: 1, other_files: others })
     }
 
-    /// Returns all files, the program first.
+    /// Returns all files, the binary first.
     pub fn files(&self) -> Vec<PackageFile<'_>> {
         let binary = PackageFile {
             path: INSTALLED_PATH.into(),
@@ -120,12 +122,13 @@ impl PackageContents {
         [binary].into_iter().chain(others).collect()
     }
 
-    /// Returns the directories that nothing but baton uses.
+    /// Returns the directories that only baton uses.
     pub fn owned_directories() -> [&'static str; 2] {
         [SHARE_DIR, DOC_DIR]
     }
 
-    /// Writes the files where no package manager does. Each one is replaced at once, and is on the disk afterwards.
+    /// Installs the files directly, on a system without a package manager. Each file is replaced
+    /// atomically and synced to disk.
     pub fn write(&self) -> io::Result<()> {
         self.files().iter().rev().try_for_each(|file| {
             let path = Path::new(file.path.as_ref());
@@ -133,12 +136,14 @@ impl PackageContents {
         })
     }
 
-    /// Returns a compressed tar archive. The files have relative paths, and their directories get entries, too.
+    /// Returns a compressed tar archive. The files have relative paths, and their directories get
+    /// entries, too.
     pub fn tar(&self, files: &[PackageFile<'_>], compression: Compression) -> io::Result<Vec<u8>> {
         let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), compression));
         let mut append = |path: &Path, kind, mode, bytes: &[u8]| {
             let mut header = tar::Header::new_gnu();
-            // set_path would drop the leading dot, by which scripts name the files of a Debian package.
+            // `set_path` would drop the leading `./`, which scripts use to name the files of a
+            // Debian package.
             let name = path.as_os_str().as_encoded_bytes();
             let field = header.as_old_mut().name.get_mut(..name.len());
             field

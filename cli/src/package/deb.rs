@@ -1,4 +1,4 @@
-//! Debian package.
+//! Builds the Debian package.
 
 use std::io;
 

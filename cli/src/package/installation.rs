@@ -1,4 +1,4 @@
-//! Installation of the running program on this machine.
+//! Installs the running binary on this machine.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -18,7 +18,8 @@ use super::{
 use crate::options::global::GlobalOptions;
 use crate::ssh::{Input, ScriptOutput, run_local};
 
-/// Installs these files with the system's package manager, or without one. That starts or restarts the daemon.
+/// Installs the files, with the system's package manager if it has one. This starts or restarts the
+/// daemon.
 pub fn install(contents: &PackageContents, system: &ServerPlatform) -> Result<(), CommandError> {
     let build_package = |format: PackageFormat, kind: PackageKind| {
         let file = access::temporary_file(std::env::temp_dir(), "baton-")?;
@@ -38,7 +39,8 @@ pub fn install(contents: &PackageContents, system: &ServerPlatform) -> Result<()
     check_installed(&run_local(&script, input)?).map_err(CommandError::error)
 }
 
-/// Installs the running program if this machine is to become a server, and has systemd but no unit for the daemon.
+/// Installs the running binary if this machine is to become a server, and has systemd but no unit
+/// for the daemon.
 pub fn install_if_missing(globals: &GlobalOptions) -> Result<(), CommandError> {
     let is_server = globals.data_dir == Path::new(DATA_DIR)
         && rustix::process::geteuid().is_root()
@@ -51,7 +53,8 @@ pub fn install_if_missing(globals: &GlobalOptions) -> Result<(), CommandError> {
     if !is_server || (daemon::is_installed(&globals.client_context()) && !is_removed) {
         return Ok(());
     }
-    // Only the parser of the command line can make the manual pages.
+    // Run `baton install` as a child process, because generating the manual pages needs the
+    // command-line definition.
     let output = Command::new(CURRENT_EXE).arg("install").stdin(Stdio::null()).output();
     check_installed(&ScriptOutput::from_output(&output.map_err(CommandError::error)?))
         .map_err(CommandError::error)?;

@@ -1,6 +1,7 @@
-//! Packages of baton itself: how they are made, read and installed.
+//! Builds, reads and installs packages of baton itself.
 //!
-//! The program holds its units and scripts, so a copy from any source can make the package that a server's system needs.
+//! The binary embeds its systemd units and scripts, so any copy of it can build the package that a
+//! server needs.
 
 mod archive;
 mod binary;
@@ -25,10 +26,8 @@ pub use scripts::check_installed;
 pub use selection::{Package, PackageKind, PackageSet};
 pub use system::{PackageManager, ServerPlatform};
 
-/// Name of the package.
 const NAME: &str = "baton";
 
-/// Path of the installed program.
 pub const INSTALLED_PATH: &str = "/usr/bin/baton";
 
 const SUMMARY: &str = "Peer-to-peer deployment mesh for your own Linux servers";
@@ -50,7 +49,7 @@ pub enum PackageFormat {
 }
 
 impl PackageFormat {
-    /// Returns the name and the bytes of the file.
+    /// Builds the package, and returns its file name and its bytes.
     pub fn build(
         self,
         contents: &PackageContents,

@@ -1,4 +1,5 @@
-//! Archives of this version of baton, for servers on which the running program cannot run.
+//! Finds or downloads the published archives of this baton version, for servers on which the
+//! running binary cannot run.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,11 +16,11 @@ use super::selection::BYTES_MAX;
 use super::{Package, archive};
 use crate::terminal::output::eprint_line;
 
-/// File with the checksums of a release, and its largest size.
+/// Name and maximum size of the checksum file that is published with the archives.
 const CHECKSUMS: &str = "SHA256SUMS";
 const CHECKSUMS_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Archive for each processor. It is looked for when the first server needs it.
+/// The archive for each architecture, looked up when the first server needs it.
 #[derive(Default)]
 pub struct PublishedArchives {
     x86_64: OnceLock<Result<Package, String>>,
@@ -27,7 +28,8 @@ pub struct PublishedArchives {
 }
 
 impl PublishedArchives {
-    /// Returns the archive beside this program, or else the one at the address of its releases. Blocks.
+    /// Returns the archive that lies next to this binary, or else downloads it from
+    /// `BATON_RELEASES`. Blocks.
     pub fn package(&self, processor: Architecture) -> &Result<Package, String> {
         let found = match processor {
             Architecture::X86_64 => &self.x86_64,
@@ -41,7 +43,7 @@ impl PublishedArchives {
 
 fn find(name: &str) -> Result<Package, String> {
     let beside = executable_path().map(|it| it.with_file_name(name)).filter(|it| it.exists());
-    // The workflow that publishes a release builds its address into the program.
+    // The release workflow compiles the default URL into the binary.
     let address = std::env::var("BATON_RELEASES").ok().filter(|it| !it.is_empty());
     let package = match (beside, address.as_deref().or(option_env!("BATON_RELEASES"))) {
         (Some(path), _) => Package::read(&path).map_err(|it| it.message)?,
@@ -56,7 +58,8 @@ fn find(name: &str) -> Result<Package, String> {
     }
 }
 
-/// Returns the file of this program. Linux tells it only through `/proc`.
+/// Returns the path of this binary. Falls back to `argv[0]`, because `current_exe` needs `/proc` on
+/// Linux.
 fn executable_path() -> Option<PathBuf> {
     let as_called = || {
         let called = PathBuf::from(std::env::args_os().next()?);
@@ -92,7 +95,8 @@ fn download(address: &str, name: &str) -> Result<Package, String> {
     }
 }
 
-/// Refuses a file for which the list of checksums beside it has another one.
+/// Fails if a `SHA256SUMS` next to the file lists a different checksum for it. An unlisted file
+/// passes.
 pub fn verify_checksum(path: &Path) -> io::Result<()> {
     match listed_checksum(path)? {
         Some(expected) if expected != Checksum::of_file(path)? => Err(io::Error::other(format!(

@@ -1,5 +1,5 @@
-//! Debian package that is installed here, of any version. dpkg keeps no package files, so the package is built again from its
-//! files, as `dpkg-repack` does.
+//! Rebuilds the Debian package of the baton that is installed here, whatever its version. dpkg does
+//! not keep package files, so the package is built from the installed files, as `dpkg-repack` does.
 
 use baton_files::access::{self, FileAccess};
 use std::fs::{self, Permissions};
@@ -11,10 +11,10 @@ use std::process::Command;
 use super::NAME;
 use super::tools::run_for_stdout;
 
-/// Fields that `dpkg` adds to the description of an installed package.
+/// Control fields that `dpkg` adds when it installs a package.
 const ADDED_FIELDS: [&str; 3] = ["Status", "Conffiles", "Config-Version"];
 
-/// Member of a package's control archive that dpkg makes itself if it is missing.
+/// Member of the control archive that dpkg generates if it is missing.
 const CHECKSUMS: &str = "md5sums";
 
 /// Writes the installed package to a file.
@@ -25,20 +25,20 @@ pub fn repack(to: &Path) -> Result<(), String> {
     let files = run_for_stdout(Command::new("dpkg-query").args(["--listfiles", NAME]))?;
     copy_files(Path::new("/"), &files, &root).map_err(|error| error.to_string())?;
     copy_control(&root.join("DEBIAN"))?;
-    // Little compression, because the upgrade waits for it.
+    // Compress lightly, because the upgrade waits for this.
     let mut command = Command::new("dpkg-deb");
     command.args(["--root-owner-group", "-Zgzip", "-z1", "--build"]).arg(&root);
     run_for_stdout(command.arg(to)).map(drop)
 }
 
-/// Copies the files in `list` from one root directory to another. Skips files that this server was told not to
-/// install, such as manual pages.
+/// Copies the files in `list` from one root directory to another. Skips files that this server is
+/// configured not to install, such as manual pages.
 fn copy_files(from: &Path, list: &str, to: &Path) -> io::Result<()> {
     FileAccess::Public.ensure_directory(to)?;
     for path in list.lines() {
         let inside = path.trim_start_matches('/');
         let (source, copy) = (from.join(inside), to.join(inside));
-        // Earlier packages had the configuration, which now belongs to this server and may hold secrets.
+        // Older packages list the configuration, which belongs to this server and may hold secrets.
         if path.starts_with("/etc/baton") {
             continue;
         }
@@ -58,7 +58,7 @@ fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-/// Writes the package's description and its maintainer scripts.
+/// Writes the package's control file and its maintainer scripts.
 fn copy_control(to: &Path) -> Result<(), String> {
     let failed = |error: io::Error| error.to_string();
     FileAccess::Public.create_new_directory(to).map_err(failed)?;
@@ -74,8 +74,8 @@ fn copy_control(to: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the description of a package from that of an installed one. Lines that continue a field start with a
-/// space.
+/// Returns a control file from the output of `dpkg-query --status`. Lines that continue a field
+/// start with a space.
 fn control_file(status: &str) -> String {
     let mut keep = true;
     let mut lines = String::new();

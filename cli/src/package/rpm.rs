@@ -1,4 +1,4 @@
-//! RPM package.
+//! Builds and reads the RPM package.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +13,6 @@ use flate2::Compression;
 use super::contents::{DOC_DIR, PackageContents};
 use super::{DESCRIPTION, NAME, SUMMARY};
 
-/// Script that runs once the files are in place.
 pub const POST_INSTALL_SCRIPT: &str = include_str!("../../../packaging/rpm/post");
 
 pub fn build(
@@ -29,7 +28,7 @@ pub fn build(
 fn build_bytes(contents: &PackageContents, compression: Compression) -> Result<Vec<u8>, Error> {
     let requirements = contents.binary.requirements;
     let script = |text| Scriptlet::new(text).prog(vec!["/bin/sh"]);
-    // Red Hat 8 reads no later format.
+    // Red Hat 8 cannot read a newer format.
     let config = BuildConfig::v4()
         .compression(CompressionWithLevel::Gzip(compression.level()))
         .source_date(u32::try_from(contents.binary.modified).unwrap_or(u32::MAX));
@@ -66,7 +65,7 @@ fn build_bytes(contents: &PackageContents, compression: Compression) -> Result<V
     Ok(bytes)
 }
 
-/// Returns the name, the version and the processor of a package.
+/// Returns the name, the version and the architecture of a package.
 pub fn describe(path: &Path) -> Result<[String; 3], Error> {
     let metadata = PackageMetadata::open(path)?;
     let version = format!("{}-{}", metadata.get_version()?, metadata.get_release()?);

@@ -1,13 +1,15 @@
-//! Shell scripts that handle a package on a server. They take it from standard input.
+//! Shell scripts that unpack or install a package on a server. They read the package from standard
+//! input.
 
 use super::PackageKind;
 use crate::ssh::ScriptOutput;
 
-/// Last lines of a package manager's output that explain a failure.
+/// Number of final lines of a package manager's output that are shown for a failure.
 const LINES_SHOWN: usize = 8;
 
 impl PackageKind {
-    /// Returns a script that stores the package as `$file`, in a `$directory` below `parent` that lasts until the shell ends.
+    /// Returns a script that stores the package as `$file`, in a `$directory` below `parent` that
+    /// is removed when the shell exits.
     fn receive_script(self, parent: &str) -> String {
         let (name, read) = match self {
             Self::Deb => ("baton.deb", "cat"),
@@ -26,7 +28,8 @@ exec </dev/null
         )
     }
 
-    /// Returns a script that unpacks the package below `parent`, and goes on with `rest`. There, `$program` is the new program.
+    /// Returns a script that unpacks the package below `parent` and then runs `rest`, in which
+    /// `$program` is the new binary.
     pub fn unpack_script(self, parent: &str, rest: &str) -> String {
         let unpack = match self {
             Self::Deb => r#"dpkg-deb --extract "$file" "$directory/files""#,
@@ -44,18 +47,21 @@ exec </dev/null
         )
     }
 
-    /// Returns a script that installs the package, whichever version is there. A configuration file that exists already is kept.
+    /// Returns a script that installs the package over any installed version. An existing
+    /// configuration file is kept.
     pub fn install_script(self) -> String {
         let (parent, install) = match self {
-            // Other package managers, which often run on new servers, get a minute to finish.
+            // Wait up to a minute for the dpkg lock, because other installations often run on new
+            // servers.
             Self::Deb => (
                 "/tmp",
                 r#"DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --reinstall --allow-downgrades \
   -o DPkg::Lock::Timeout=60 -o Dpkg::Options::=--force-confold "$file""#,
             ),
-            // The package needs only what each server has, so dnf and its repositories can stay out of it.
+            // The package depends only on what every server has, so dnf and its repositories are
+            // not needed.
             Self::Rpm => ("/tmp", r#"rpm --upgrade --force --nosignature "$file""#),
-            // Programs may be forbidden to run from /tmp.
+            // `/tmp` may be mounted with `noexec`.
             Self::Binary => ("/var/lib", r#""$file" install"#),
         };
         format!("{}{install} >&2", self.receive_script(parent))

@@ -1,4 +1,4 @@
-//! Packages that a person has named, and the choice among them for each server.
+//! Reads the package files that the admin has named, and selects the right one for each server.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -20,7 +20,8 @@ use super::system::{PackageManager, ServerPlatform};
 use super::tools::run_for_stdout;
 use super::{NAME, archive, rpm};
 
-/// Largest file, also after unpacking. A program with all its debug information has less than half of it.
+/// Maximum size of a package, packed or unpacked. A binary with full debug information is less than
+/// half of this.
 pub const BYTES_MAX: u64 = 2 << 30;
 
 /// Form in which baton reaches a server.
@@ -28,31 +29,34 @@ pub const BYTES_MAX: u64 = 2 << 30;
 pub enum PackageKind {
     Deb,
     Rpm,
-    /// Program alone, which installs itself on any system.
+    /// The bare binary, which installs itself on any system.
     Binary,
 }
 
 /// Package to install on servers.
 pub struct Package {
     pub kind: PackageKind,
-    /// Version, with its revision if a package manager has one.
+    /// Version, including the revision for a `.deb` or an `.rpm`.
     pub version: String,
     requirements: BinaryRequirements,
-    /// Bytes that a server gets. They are a copy, because an upgrade replaces the file that the server keeps for the way back.
+    /// The bytes that are sent to a server. They are a copy, because an upgrade replaces the file
+    /// that the server keeps for a rollback.
     payload: NamedTempFile,
-    /// Program that is not in that file yet. Compressing it takes seconds, and the servers may have it already.
+    /// The binary, until it has been compressed into `sent`. That is done on first use, because it
+    /// takes seconds and the servers may already have this version.
     uncompressed: Mutex<Option<Vec<u8>>>,
 }
 
 impl Package {
-    /// Returns the running program.
+    /// Returns a package of the running binary.
     pub fn running() -> Result<Self, CommandError> {
         let package = BatonBinary::running().and_then(|it| Self::from_binary(it, VERSION));
         package
             .map_err(|error| CommandError::error(format!("this binary cannot be copied: {error}")))
     }
 
-    /// Reads a `.deb`, an `.rpm`, a `.tar.gz` or a program, whatever its name is.
+    /// Reads a `.deb`, an `.rpm`, a `.tar.gz` or a binary. The format is detected from the content,
+    /// not from the name.
     pub fn read(path: &Path) -> Result<Self, CommandError> {
         Self::detect(path)
             .map_err(|error| CommandError::refused(format!("{}: {error}", path.display())))
@@ -118,7 +122,7 @@ impl Package {
         })
     }
 
-    /// Opens the input for the scripts of its [`PackageKind`].
+    /// Opens the payload, which the scripts of [`PackageKind`] read from standard input.
     pub fn open(&self) -> Result<File, CommandError> {
         let mut uncompressed = self.uncompressed.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(binary) = uncompressed.as_ref() {
@@ -130,7 +134,8 @@ impl Package {
         self.payload.reopen().map_err(CommandError::error)
     }
 
-    /// Returns whether a system has this version. Two builds may have the same one.
+    /// Returns whether this version is installed on `system`. Different builds can have the same
+    /// version.
     pub fn is_installed_on(&self, system: &ServerPlatform) -> bool {
         system.installed_version.as_deref().is_some_and(|installed| match self.kind {
             PackageKind::Deb | PackageKind::Rpm => installed == self.version,
@@ -138,7 +143,7 @@ impl Package {
         })
     }
 
-    /// Returns the version that a system has, if it is a later one.
+    /// Returns the version installed on `system`, if it is newer than this package.
     pub fn newer_version_on<'a>(&self, system: &'a ServerPlatform) -> Option<&'a str> {
         system.installed_version.as_deref().filter(|installed| {
             version_numbers(without_revision(installed))
@@ -146,7 +151,7 @@ impl Package {
         })
     }
 
-    /// Says why the package is not for a system.
+    /// Returns why the package cannot be installed on `system`, or `None` if it can.
     fn incompatibility(&self, system: &ServerPlatform) -> Option<String> {
         let BinaryRequirements { architecture: processor, glibc } = self.requirements;
         match (self.kind, system.manager) {
@@ -199,15 +204,16 @@ fn version_of(binary: &Path) -> io::Result<String> {
     version.ok_or_else(|| io::Error::other("this binary is not baton"))
 }
 
-/// Packages of one version, for different systems and processors.
+/// Packages of one version, for different systems and CPUs.
 pub struct PackageSet {
     packages: Vec<Package>,
-    /// Source for the servers that none of those fits, unless a person has named the files.
+    /// Fallback for servers that none of `packages` fits. `None` if the admin has named the files.
     published: Option<PublishedArchives>,
 }
 
 impl PackageSet {
-    /// Reads these files, and the packages in these directories. Without any, offers this version of baton.
+    /// Reads these files, and the packages in these directories. Without any path, uses the running
+    /// version of baton.
     pub fn load(paths: &[PathBuf]) -> Result<Self, CommandError> {
         let mut packages = Vec::new();
         for path in paths {
@@ -228,7 +234,7 @@ impl PackageSet {
                 "these are packages of {versions}: name those of one version"
             )));
         }
-        // A system's own format comes first, and its last revision.
+        // Prefer a system's native format, and then the highest revision.
         packages.sort_by_key(|package| {
             (
                 package.kind == PackageKind::Binary,
@@ -262,7 +268,8 @@ impl PackageSet {
     }
 }
 
-/// Reads the files of a release in a directory. A machine without dpkg leaves out the `.deb`, as the archive serves Debian, too.
+/// Reads the packages in a directory. A machine without dpkg skips the `.deb`, because the archive
+/// works on Debian too.
 fn read_directory(directory: &Path) -> Result<Vec<Package>, CommandError> {
     let refused = |reason: &dyn std::fmt::Display| {
         CommandError::refused(format!("{}: {reason}", directory.display()))

@@ -1,12 +1,14 @@
-//! Facts about a server that decide which package it gets.
+//! Detects a server's architecture, glibc and package manager, which decide the package that it
+//! gets.
 
 use baton_api::exit::CommandError;
 
 use super::binary::{Architecture, GlibcVersion};
 use crate::ssh::{Input, SshSession, run_local};
 
-/// Prints the processor, the C library, and the package manager with the version of baton that it has. Debian can have the program
-/// rpm, and Fedora dpkg, so their databases decide.
+/// Prints the architecture, the glibc version, and the package manager with the installed version
+/// of baton. Debian can have the `rpm` command, and Fedora `dpkg`, so the script queries their
+/// databases.
 const PROBE_SCRIPT: &str = r#"exec 2>/dev/null
 uname -m
 getconf GNU_LIBC_VERSION || echo
@@ -20,16 +22,14 @@ elif [ -d /run/systemd/system ]; then
   echo none $([ -e /usr/lib/systemd/system/baton.service ] && /usr/bin/baton --version | cut -d ' ' -f 2)
 fi"#;
 
-/// Program that keeps track of a system's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PackageManager {
     Dpkg,
     Rpm,
-    /// Neither of these, as on Arch Linux. baton writes its files itself.
+    /// Neither dpkg nor RPM, as on Arch Linux. baton writes its files itself.
     None,
 }
 
-/// Operating system and processor of a server.
 #[derive(Clone, Debug)]
 pub struct ServerPlatform {
     pub architecture: Architecture,

@@ -1,4 +1,5 @@
-//! Last steps of a command that has named balancers or domains: each balancer takes the group, and gets its certificates.
+//! Final steps of a command that adds balancers or domains to a group: configures each balancer for
+//! the group, and waits for its certificates.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -14,16 +15,19 @@ use baton_rollout::legacy_text;
 use crate::options::global::GlobalOptions;
 use crate::provision::settings::{POLL_INTERVAL, fetch_group};
 
-/// Time for which the node beside a balancer may be silent. It restarts during the setup.
+/// How long the node on a balancer may be unreachable. It restarts during the setup.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time for the whole setup of a balancer, which waits for its checks.
+/// Timeout for the whole setup of a balancer, which includes waiting for its checks.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Time for the first attempts at the certificates. A slow authority takes a minute.
+/// Timeout for the first attempt to get each certificate. A slow certificate authority takes a
+/// minute.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Sets up the `new` balancers of a group or the own nginx of its servers, and waits for the first attempt at each certificate. Returns the lines for a person.
+/// Sets up the group's `new` balancers, and the nginx on each of its servers if it is behind an
+/// external balancer. Then waits for the first attempt to get each certificate. Returns the lines
+/// to print.
 pub async fn finish_setup(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -48,13 +52,15 @@ pub async fn finish_setup(
         return Ok(lines);
     }
     let view = await_readable(globals, group, view).await;
-    // A balancer that was just set up has restarted its daemon, so the leader may not have heard of it yet.
+    // A balancer that was just set up has restarted its daemon, so the leader may not have heard of
+    // it yet.
     let is_awaited = |name: &&String| {
         new.iter().any(|it| it.as_str() == *name)
             || !view.front.off.contains(name) && !view.front.unread.contains_key(*name)
     };
     let awaited = Vec::from_iter(view.settings.balancers.iter().filter(is_awaited));
-    // An earlier command may have ended between its order and the setup.
+    // An earlier command may have been interrupted after it added a balancer, and before it set the
+    // balancer up.
     for balancer in awaited.iter().filter(|balancer_name| {
         !view.watchers.contains(balancer_name)
             && new.iter().all(|new| new.as_str() != **balancer_name)
@@ -65,7 +71,8 @@ pub async fn finish_setup(
         ));
     }
     if !lines.is_empty() {
-        // The first balancer has looked while a challenge could still reach another one that had no site.
+        // Submit the domains again to trigger a new attempt. During the first balancer's attempt, a
+        // challenge could still reach a balancer that had no site.
         let request = DefinitionRequest {
             domains: Some(view.settings.domains.clone()),
             person: user_name(),
@@ -76,7 +83,8 @@ pub async fn finish_setup(
     let (deadline, mut certificates) =
         (Instant::now() + CERTIFICATE_TIMEOUT, view.front.certificates.clone());
     loop {
-        // The leader has applied the order before any other node, and its view is the one that a node shows.
+        // This view is not stale: a node shows the leader's view, and the leader applies a command
+        // before any other node.
         if let Ok(view) = fetch_group(globals, group).await {
             certificates = view.front.certificates;
         }
@@ -97,8 +105,8 @@ pub async fn finish_setup(
     Ok(lines)
 }
 
-/// Returns the group once the leader can read all its balancers, or after [`UNREACHABLE_TIMEOUT`]. The
-/// preparation has just reloaded them, and one that is silent for a moment would be taken for dead.
+/// Returns the group once the leader can read all its balancers, or after [`UNREACHABLE_TIMEOUT`].
+/// Provisioning has just reloaded them, and a briefly unreachable one would be mistaken for dead.
 async fn await_readable(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -112,7 +120,7 @@ async fn await_readable(
     view
 }
 
-/// Returns those of the `named` balancers that do not have the group yet.
+/// Returns the balancers in `named` that are not yet configured for the group.
 pub fn missing(view: &GroupView, named: &BTreeSet<NodeName>) -> BTreeSet<NodeName> {
     named
         .iter()
@@ -123,7 +131,7 @@ pub fn missing(view: &GroupView, named: &BTreeSet<NodeName>) -> BTreeSet<NodeNam
         .collect_set()
 }
 
-/// Describes the certificates of one domain.
+/// Describes the certificates of one domain, on all balancers.
 fn describe_certificates(all: &[CertificateView]) -> Vec<String> {
     let describe_problem =
         |CertificateView { balancer, domain, problem, is_current, .. }: &CertificateView| {
@@ -143,7 +151,8 @@ fn describe_certificates(all: &[CertificateView]) -> Vec<String> {
     }
 }
 
-/// Lets the node beside a balancer give the group to it, and returns what that node says.
+/// Has the node on a balancer configure that balancer for the group, and returns the node's
+/// message.
 async fn set_up(
     globals: &GlobalOptions,
     group: &GroupName,

@@ -1,4 +1,6 @@
-//! Conversion of this server's units under a permit for maintenance. A service that does not get ready returns to the units that it had.
+//! Converts a group's service on this server between adopted systemd units and units that baton
+//! writes, under a maintenance permit. If the service does not become ready, it returns to its
+//! previous units.
 
 use std::time::Duration;
 
@@ -16,18 +18,19 @@ use crate::maintenance::wait::{MaintenanceGoal, WaitOutcome, wait};
 use crate::options::global::GlobalOptions;
 use crate::terminal::signals::Signals;
 
-/// Longest wait for the permit, as with `baton guard`.
+/// The same default as in `baton guard`.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Time for the daemon and the balancers, beside what the release and the group allow the service.
+/// Time for the daemon and the balancers, on top of the readiness deadline and the group's
+/// `min_healthy`.
 const READY_TIMEOUT_MARGIN: Duration = Duration::from_secs(30);
 
-/// Returns the words by which `status` and a repeated command know the work.
+/// Returns the text by which `baton status` and a repeated command recognize this maintenance.
 pub fn work_description(group: &GroupName) -> String {
     format!("conversion of {group}")
 }
 
-/// Converts this server, if that is still what the person has `confirmed`.
+/// Converts this server. Fails if the proposal differs from the one that the admin has confirmed.
 pub async fn convert_local(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -52,7 +55,7 @@ pub async fn convert_local(
             && open.work == work_description(group)
             && open.state == MaintenanceState::Returning
     }) {
-        // An interrupted conversion has left a service that gets no users.
+        // An interrupted conversion has left a service that gets no traffic. Reuse its permit.
         Some(open) if !is_ready(globals, group, &server).await => open.id,
         _ => {
             resume_or_take_permit(
@@ -96,7 +99,8 @@ pub async fn convert_local(
                     ),
                 });
             }
-            // A service that has users must not be stopped, as after Ctrl-C or without a quorum.
+            // Switch back only if the service is not ready. After Ctrl-C or a lost quorum it may be
+            // serving traffic, and must not be stopped.
             (WaitOutcome::Interrupted(cause), None) if !is_ready(globals, group, &server).await => {
                 failure = Some(cause.unwrap_or_default())
             }
@@ -112,7 +116,7 @@ pub async fn convert_local(
     })
 }
 
-/// Without an answer of the leader, the service may be ready.
+/// Returns `true` if the leader does not respond, because the service may then be ready.
 async fn is_ready(globals: &GlobalOptions, group: &GroupName, server: &str) -> bool {
     let Ok(view) = globals.client().rollout(group, &Default::default()).await else { return true };
     view.nodes

@@ -1,4 +1,5 @@
-//! Mesh in which only one server can deploy: the advice of `baton status`, and the offer of a key to a new server.
+//! Handles a mesh in which only one server has a key to deploy: `baton status` prints a hint, and a
+//! new server is offered a key.
 
 use baton_api::exit::CommandError;
 use baton_api::view::{Deployers, MessageLevel, StatusMessage};
@@ -17,7 +18,8 @@ fn hint_text(only: &str, other: &str, login: &str) -> String {
     )
 }
 
-/// Returns the advice for `baton status`. An older daemon does not know the call.
+/// Returns the hint for `baton status`, if one applies. An older daemon does not support the
+/// request, and yields `None`.
 pub async fn status_hint(globals: &GlobalOptions) -> Option<StatusMessage> {
     let deployers = globals.client().deployers().await.ok()?;
     let other = deployers.without_key.first()?;
@@ -27,9 +29,10 @@ pub async fn status_hint(globals: &GlobalOptions) -> Option<StatusMessage> {
     })
 }
 
-/// Asks whether a new machine is to get a key, if only one server has one. Whoever has that key can run code on all servers, so only
-/// a person's answer gives it, and a command that is `unattended` does not ask. The server that it `replaces` is no member for long,
-/// and does not count.
+/// Asks the admin whether a new machine should get a key, if only one server has one. That key can
+/// run code on all servers, so it needs an explicit answer, and an `unattended` command returns
+/// `false`. The server that the machine `replaces` is about to be removed, so its key does not
+/// count.
 pub async fn confirm_new_key(
     globals: &GlobalOptions,
     mesh: &MeshHandle,
@@ -53,7 +56,8 @@ pub async fn confirm_new_key(
     })
 }
 
-/// Gives that key to the first of the `new` servers if the person has agreed, and prints the advice otherwise.
+/// Gives a deploy key to the first of the `new` servers if the admin has agreed. Otherwise prints
+/// the hint.
 pub async fn grant_key_or_hint(
     globals: &GlobalOptions,
     mesh: &MeshHandle,

@@ -1,4 +1,4 @@
-//! Founding of a mesh, by `baton init` and `baton import`.
+//! Creates a new mesh on this machine, for `baton init` and `baton import`.
 
 use std::path::Path;
 
@@ -23,8 +23,8 @@ pub struct FounderKeys {
 }
 
 impl FounderKeys {
-    /// Creates the keys. Those without a mesh file are left over from an interrupted attempt. Its recovery key was never shown, and
-    /// no mesh depends on them, so this attempt can use them.
+    /// Creates the keys, or reuses those of an interrupted attempt. Reuse is safe while there is no
+    /// mesh file: the recovery key was never shown, and no mesh depends on the keys.
     pub fn create(dir: &Path) -> Result<Self, CommandError> {
         let node =
             NodeId(keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?.public());
@@ -40,7 +40,8 @@ impl FounderKeys {
         Ok(Self { node, root, signer })
     }
 
-    /// Writes the mesh file, and starts the daemon. Returns whether it runs.
+    /// Writes the mesh file, prints the recovery key, and starts the daemon. Returns whether the
+    /// daemon runs.
     pub async fn create_mesh(
         self,
         globals: &GlobalOptions,
@@ -67,7 +68,7 @@ impl FounderKeys {
     }
 }
 
-/// Result of a founding.
+/// Name, id and recovery key of a mesh that has just been created.
 #[derive(Serialize, Deserialize)]
 pub struct NewMesh {
     mesh: String,
@@ -76,7 +77,7 @@ pub struct NewMesh {
 }
 
 impl NewMesh {
-    /// Prints the recovery key of the mesh, which `founder` has founded.
+    /// Prints the recovery key. `founder` names the machine that created the mesh.
     pub fn show(&self, format: OutputFormat, founder: &str) {
         show(format, self, |new_mesh| {
             format!(
@@ -91,7 +92,7 @@ impl NewMesh {
 pub async fn start_daemon(globals: &GlobalOptions) -> Result<bool, CommandError> {
     let started = daemon::restart(&globals.client_context())?;
     if started {
-        // The next command, such as `baton token`, needs a daemon that answers.
+        // The next command, such as `baton token`, needs a daemon that responds.
         daemon::await_admission(&globals.client_context()).await?;
     }
     Ok(started)

@@ -1,4 +1,4 @@
-//! Steps that several commands take to set up a mesh, a server or a group.
+//! Steps that several commands share to set up a mesh, a server or a group.
 
 pub mod balancers;
 pub mod conversion;

@@ -1,4 +1,5 @@
-//! Restart after which the services of a group trust a new balancer. `protocol` judges whether it is needed and harmless.
+//! Restarts a group's services so that they trust the forwarding headers of a new balancer. The
+//! `protocol` crate decides whether a restart is needed and harmless.
 
 use std::time::{Duration, Instant};
 
@@ -16,17 +17,19 @@ use crate::options::global::GlobalOptions;
 use crate::provision::settings::{POLL_INTERVAL, fetch_group};
 use crate::terminal::output::eprint_line;
 
-/// Time for the servers to report whether they trust each balancer. One that is later shows in `baton status`.
+/// How long to wait for the servers to report whether they trust each balancer. A later report
+/// shows up in `baton status`.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time for which an obstacle may pass by itself. A new balancer must first see the servers.
+/// How long to wait for a blocker to clear by itself. A new balancer needs time to see the servers.
 const BLOCKER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest wait for the restart, as with `baton restart`.
+/// The same default as in `baton restart`.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Restarts the services that do not trust each balancer, if that does nothing else. Returns the line for a person.
-/// With `has_new_balancer`, the command has just named one, of which the servers may not have heard yet.
+/// Restarts the services that do not trust every balancer, if the restart has no other effect.
+/// Returns the line to print. `has_new_balancer` means that the command has just added a balancer,
+/// which the servers may not know of yet.
 pub async fn restart_if_needed(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -58,7 +61,7 @@ pub async fn restart_if_needed(
     ));
     let request = RestartRequest { node: None, person: user_name() };
     let rollout = globals.client().restart(&group, &request).await?.rollout;
-    // A server reports its settings after its permit has closed.
+    // A server reports its new settings only after its permit has closed.
     let trusts = |view: &GroupView| view.front.proxy_restart.is_none();
     if wait_silently(&globals.client_context(), group, rollout, RESTART_TIMEOUT).await?
         == Exit::Done
@@ -88,7 +91,7 @@ async fn await_view(
     }
 }
 
-/// Says why `baton restart` would be refused or blocked.
+/// Returns why `baton restart` would be rejected or blocked, if it would.
 async fn find_blocker(
     globals: &GlobalOptions,
     group: &GroupName,

@@ -1,4 +1,5 @@
-//! Last step on a server whose group is removed, or that has lost a role in it: what baton has made there goes.
+//! Undoes provisioning: removes what baton created on a server, after the group is removed or the
+//! server has lost a role in it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,10 +20,11 @@ use crate::provision::snippets::is_unreachable;
 use crate::ssh::steps::SetupStep;
 use crate::terminal::output::{OutputFormat, eprint_line, printable};
 
-/// Time for the daemon to learn of the removal, and to start again without the group.
+/// How long the daemon may take to learn of the removal and restart without the group.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Undoes the preparation of this server for each role that is not `keep`, once its own daemon knows that the mesh no longer has that.
+/// Undoes the provisioning of this server. A role stays if it is in `keep`, or if the local daemon
+/// reports that the mesh still assigns it.
 pub async fn undo_local(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -56,7 +58,7 @@ pub async fn undo_local(
     tokio::task::block_in_place(|| undo(group, remaining)).map_err(CommandError::error)
 }
 
-/// Returns the roles that the mesh has for this server; `None` if the group is gone.
+/// Returns the roles that the mesh assigns to this server in `group`; `None` if the group is gone.
 pub async fn local_roles(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -87,7 +89,8 @@ pub async fn local_roles(
     }))
 }
 
-/// Whether this server has a balancer for a group that does not name it, so that an undo would take it away.
+/// Returns whether this server balances a group that does not list it as a balancer. An undo would
+/// remove that balancer.
 pub fn is_unlisted_balancer(status: &MeshStatus, group: &GroupName) -> bool {
     status.group(group).zip(status.node.as_ref()).is_some_and(|(view, local_name)| {
         view.watchers.contains(local_name)
@@ -96,12 +99,14 @@ pub fn is_unlisted_balancer(status: &MeshStatus, group: &GroupName) -> bool {
     })
 }
 
-/// Whether this command has the node that owns the files of the system. One with another data directory has prepared nothing.
+/// Returns whether this command runs as root for the node in the default data directory. Only that
+/// node provisions the system.
 pub fn is_system_node(globals: &GlobalOptions) -> bool {
     globals.data_dir == Path::new(DATA_DIR) && rustix::process::geteuid().is_root()
 }
 
-/// Undoes the preparation of one server after the other, and names the command for each one where that fails.
+/// Undoes the provisioning of these servers, one at a time. Where that fails, prints the command
+/// that finishes it.
 pub async fn undo_on_servers(
     globals: &GlobalOptions,
     status: &MeshStatus,
@@ -141,7 +146,7 @@ pub async fn undo_on_servers(
     }
 }
 
-/// Lists what stays.
+/// Describes what remains on a server.
 pub fn describe_kept(server: &str, kept: &GroupLeftovers) -> String {
     let lists = [("data", &kept.data), ("your own", &kept.own), ("packages", &kept.packages)];
     let lines = Vec::from_iter(

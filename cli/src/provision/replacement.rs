@@ -1,4 +1,4 @@
-//! Steps in the mesh by which a new machine takes the place of a dead server.
+//! Steps in the mesh for replacing a dead server with a new machine.
 
 use baton_api::context::user_name;
 use baton_api::exit::{CommandError, Exit};
@@ -13,7 +13,7 @@ use crate::options::global::GlobalOptions;
 use crate::provision::balancers;
 use crate::provision::settings::{await_joined, await_serving};
 
-/// Roles that a server gets in one group.
+/// The roles that a replacement server gets in one group.
 #[derive(Serialize, Deserialize)]
 pub struct RoleAssignment {
     pub group: GroupName,
@@ -34,7 +34,7 @@ impl RoleAssignment {
         }
     }
 
-    /// Gives the orders, and waits for their effect. Returns the lines for a person.
+    /// Assigns the roles, and waits until they take effect. Returns the lines to print.
     pub async fn apply(&self, globals: &GlobalOptions) -> Result<Vec<String>, CommandError> {
         let (group, named) =
             (&self.group, |is: bool| Vec::from_iter(is.then(|| self.server.clone())));
@@ -70,7 +70,7 @@ impl RoleAssignment {
     }
 }
 
-/// Removes a dead server, so that its name is free. Returns the permit that it still holds.
+/// Removes a dead server, so that its name is free. Returns the id of a permit that it still holds.
 pub async fn remove_dead_server(
     globals: &GlobalOptions,
     name: &NodeName,
@@ -86,7 +86,7 @@ pub async fn remove_dead_server(
     Ok(permit.map(|it| it.id))
 }
 
-/// Says how the permit of a removed server ends.
+/// Returns a message that explains how to close the permit of a removed server.
 pub fn open_permit_hint(name: &NodeName, permit: &str) -> String {
     format!(
         "the old {name} holds permit {permit}, which counts until you state that it is powered off: baton rollout override {permit} --fenced --reason WHY"

@@ -1,4 +1,5 @@
-//! Preparation of servers for a group, by the person's own `ssh` and `sudo`: one plan for all, one question, and then the changes.
+//! Provisions servers for a group with the admin's own `ssh` and `sudo`: collects a plan from each
+//! server, asks for confirmation once, and applies the changes.
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
@@ -25,10 +26,11 @@ use crate::ssh::setup::ServerSetup;
 use crate::ssh::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{confirm_explicitly, eprint_line, printable};
 
-/// Number of servers that work at the same time.
+/// Maximum number of servers that run a step at the same time.
 const CONCURRENCY: usize = 8;
 
-/// Pause after the reload of a daemon. Its health path has failed meanwhile, and a balancer must take the server back before the next one fails.
+/// Pause after reloading a daemon. Its health check fails during the reload, and the balancer must
+/// take the server back before the next one reloads.
 pub const RELOAD_PAUSE: Duration = Duration::from_secs(3);
 
 /// Options by which a script agrees to changes.
@@ -43,12 +45,12 @@ pub struct ConfirmOptions {
 }
 
 impl ConfirmOptions {
-    /// Returns the options of a command that writes no lines.
     pub fn without_snippets(yes: bool) -> Self {
         Self { yes, accept_lines: Vec::new() }
     }
 
-    /// Returns the state before any question. The command may have lines of its `snippets`.
+    /// Returns the initial confirmation state. Snippets that the admin passed to this command count
+    /// as accepted.
     pub fn confirmation(&self, snippets: Option<&ConfigSnippets>) -> ProvisionConfirmation {
         let hashes = self
             .accept_lines
@@ -76,7 +78,8 @@ pub struct ProvisionOptions {
 }
 
 impl ProvisionOptions {
-    /// Returns whether this command has to prepare servers. A laptop does that before it passes the command on.
+    /// Returns whether this command has to provision servers. A relayed command does not, because
+    /// the laptop has done so before relaying it.
     pub fn should_provision(&self) -> bool {
         !self.prepared && !relay::is_relayed()
     }
@@ -87,17 +90,18 @@ pub fn kind_parser() -> impl TypedValueParser<Value = GroupKind> {
     enum_parser(["static", "php", "docker", "podman"])
 }
 
-/// Server to prepare.
+/// A server to provision.
 #[derive(Clone)]
 pub struct ProvisionTarget {
     pub name: String,
-    /// Way to run baton as root there.
+    /// Runs baton as root on that server.
     pub access: MeshHandle,
-    /// Whether its daemon must read the changes now. Otherwise the order that names it for the group has that effect.
+    /// Whether the daemon must reload to pick up the changes. If not, it reloads later, when the
+    /// command that adds it to the group takes effect.
     pub needs_reload: bool,
 }
 
-/// Logs in to a server of the mesh, unless it is this one.
+/// Returns root access to a member: over ssh, or directly if it is this machine.
 pub async fn connect(globals: &GlobalOptions, name: &str) -> Result<MeshHandle, CommandError> {
     let remote = match &globals.laptop {
         Some(laptop) => SshSession::open(laptop.login_for(name))?,
@@ -110,7 +114,7 @@ pub async fn connect(globals: &GlobalOptions, name: &str) -> Result<MeshHandle, 
     Ok(MeshHandle::Ssh(Arc::new(remote)))
 }
 
-/// Logs in to servers of the mesh that are to run a group.
+/// Connects to the members that are to run a group.
 pub async fn connect_members(
     globals: &GlobalOptions,
     mesh: &MeshHandle,
@@ -141,7 +145,7 @@ pub async fn connect_members(
     Ok(servers)
 }
 
-/// Asks a server what a group needs there.
+/// Queries a server for what the group needs on it, as a model for other servers.
 pub async fn fetch_model(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -150,22 +154,24 @@ pub async fn fetch_model(
     connect(globals, server).await?.run_step(SetupStep::Describe(group.clone())).await
 }
 
-/// Answer of a person to the changes of one command.
+/// Tracks which changes of one command the admin has seen and confirmed.
 #[derive(Clone)]
 pub struct ProvisionConfirmation {
     is_confirmed: bool,
-    /// Whether the command has shown changes besides those to servers.
+    /// Whether to prompt even if no server changes, because the command has shown other changes.
     always_prompts: bool,
-    /// Changes and notes that the person has read.
+    /// Changes and notes that are already printed.
     already_shown: BTreeSet<String>,
-    /// Hashes of the own lines that may be written. A stolen key could have put others into the mesh, and nginx reads them as root.
+    /// Hashes of the snippets that may be written. Someone with a stolen key could have stored
+    /// other snippets in the mesh, and nginx reads them as root.
     accepted_snippets: BTreeSet<String>,
-    /// Group and its generation, from which the changes follow.
+    /// The group and the generation from which the changes were computed.
     basis: Option<(MeshHandle, GroupName, u64)>,
 }
 
 impl ProvisionConfirmation {
-    /// Lets the answer count only while the group has this generation. A question may stay open for hours.
+    /// Makes the confirmation valid only while the group has this generation. A prompt may stay
+    /// open for hours.
     pub fn pin_generation(&mut self, mesh: &MeshHandle, group: &GroupName, generation: u64) {
         self.basis = self.can_prompt().then(|| (mesh.clone(), group.clone(), generation));
     }
@@ -183,22 +189,23 @@ impl ProvisionConfirmation {
         Err(CommandError { exit: Exit::Conflict, message })
     }
 
-    /// Returns the state in which a person is asked also if no server changes.
+    /// Prompts the admin even if no server changes.
     pub fn with_prompt(self) -> Self {
         Self { always_prompts: true, ..self }
     }
 
-    /// Returns the state for a later step of changes to which the person has agreed.
+    /// Skips the prompt, for a later step of changes that the admin has already confirmed.
     pub fn confirmed(self) -> Self {
         Self { is_confirmed: true, ..self }
     }
 
-    /// Whether a person is there to answer.
+    /// Returns whether confirmation is still needed and standard input is a terminal.
     pub fn can_prompt(&self) -> bool {
         !self.is_confirmed && std::io::stdin().is_terminal()
     }
 
-    /// Asks the question of [`provision`] before `new` machines get baton, and before a `dead` server is removed.
+    /// Shows the prompt of [`provision`] early: before baton is installed on the `new` machines,
+    /// and before a `dead` server is removed.
     pub async fn confirm_in_advance(
         &mut self,
         members: Vec<(ProvisionTarget, ProvisionRequest)>,
@@ -223,7 +230,8 @@ impl ProvisionConfirmation {
         self.confirm(&[known, new].concat())
     }
 
-    /// Shows what is new in the plans of these servers, and asks unless the person has agreed already.
+    /// Prints the parts of these plans that are not shown yet, and prompts unless the admin has
+    /// already confirmed.
     pub fn confirm(&mut self, plans: &[(String, PlanSummary)]) -> Result<(), CommandError> {
         let mut by_plan: Vec<(&PlanSummary, Vec<&str>)> = Vec::new();
         for (server, plan) in plans {
@@ -293,8 +301,8 @@ async fn fetch_plans(
         .collect())
 }
 
-/// Shows what the servers lack, asks once, and makes the changes, one at a time on those that are in the group already. Returns whether there
-/// were any.
+/// Shows what the servers are missing, asks for confirmation once, and applies the changes. Servers
+/// that are already in the group are changed one at a time. Returns whether anything changed.
 pub async fn provision(
     globals: &GlobalOptions,
     servers: Vec<ProvisionTarget>,
@@ -335,7 +343,8 @@ pub async fn provision(
     Ok(!names.is_empty())
 }
 
-/// Takes a step on each server, a few at a time. A failure names all servers that have one, and ends with `hint`.
+/// Runs a step on each server, a few at a time. The error lists all servers that failed, and ends
+/// with `hint`.
 pub async fn run_on_all<T: DeserializeOwned + Send + 'static>(
     steps: Vec<(MeshHandle, SetupStep)>,
     hint: &str,

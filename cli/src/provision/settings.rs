@@ -1,4 +1,5 @@
-//! Parts of the commands that change the settings of a group: the rollout of a change, and the wait for new servers.
+//! Helpers for commands that change a group's settings: rolling out a change, and waiting for new
+//! servers.
 
 use std::time::{Duration, Instant};
 
@@ -21,22 +22,23 @@ use crate::options::value::parse_duration;
 use crate::terminal::output::{eprint_line, print_done};
 use crate::views::causes::DelayCauses;
 
-/// Time for servers to take up a group, for which their daemons start again.
+/// How long servers may take to join a group, which restarts their daemons.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Time for which a new server may be down before it is named as failed. A release has a minute to get ready by default.
+/// How long a new server may be down before it is reported as failed. By default, a release has a
+/// minute to become ready.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The same once its service is known to fail. Its restarts take half a minute.
+/// Like [`DOWN_TIMEOUT`], once the service is known to be failing. Its restarts take half a minute.
 const FAILING_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The same while it lacks lines or storage. It compares itself anew within this time.
+/// How long a new server may be held back because it is missing snippets or storage. It repeats its
+/// consistency check within this time.
 const HELD_BACK_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Time for new servers to fetch the release and to prove it.
+/// How long new servers may take to fetch the release and become healthy.
 const SERVING_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Pause between two looks at the servers.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Options about the rollout of a change.
@@ -57,7 +59,7 @@ pub struct SettingsRolloutOptions {
 }
 
 impl SettingsRolloutOptions {
-    /// Returns the options for a change that waits for a later one.
+    /// Returns these options with `--no-restart`, for a change that a later one will roll out.
     pub fn deferred(self) -> Self {
         Self { no_restart: true, ..self }
     }
@@ -115,7 +117,8 @@ impl SettingsRolloutOptions {
                 .for_each(|it| eprint_line(&format!("warning: {it}")));
         }
         let view = fetch_group(globals, group).await?;
-        // So it is after `baton import`. The rollout cannot go on before a later command has named the servers.
+        // This is the case after `baton import`. The rollout cannot proceed until a later command
+        // names the servers.
         let has_no_servers = view.settings.defined
             && view.settings.servers.is_empty()
             && view.serving == Some(0)
@@ -156,20 +159,21 @@ impl SettingsRolloutOptions {
     }
 }
 
-/// Returns the command that tries the group's rollout again, if a failure has stopped that.
+/// Returns the command that retries the group's last rollout, if a failure has stopped it.
 pub fn retry_command(view: &GroupView) -> Option<String> {
     let failed = view.last_rollout.as_ref().filter(|rollout| rollout.awaits_correction)?;
     Some(format!("baton deploy {} -g {}", failed.version, view.name))
 }
 
-/// Treats the restart for a change like a deployment, if it would discard a database in a container. An undo is never refused.
+/// Rejects a change whose restart would discard a database inside a container, as for a deployment.
+/// An undo only gets a warning.
 async fn check_databases(
     globals: &GlobalOptions,
     group: &GroupName,
     request: &SettingsRequest,
 ) -> Result<(), CommandError> {
     let client = globals.client();
-    // Without an answer, the change itself says what is wrong.
+    // Errors are ignored here, because the change itself reports them.
     let Ok(view) = fetch_group(globals, group).await else { return Ok(()) };
     if request.build_only || view.rollout.is_some_and(|state| !state.is_finished()) {
         return Ok(());
@@ -196,9 +200,11 @@ async fn check_databases(
     Ok(())
 }
 
-/// Warns of the settings that have no effect on some servers, and of files that users will miss.
+/// Warns about settings that have no effect on some servers, and about files that visitors will
+/// miss because the servers do not share them.
 pub async fn warn_of_effects(globals: &GlobalOptions, group: &GroupName) {
-    // An older daemon has no answer, and each deployment repeats the warning.
+    // Errors are ignored: an older daemon does not support the request, and each deployment repeats
+    // the warning.
     let effects = globals.client().effects(&group).await.unwrap_or_default();
     effects
         .without_effect
@@ -215,7 +221,6 @@ pub async fn fetch_group(
     find_group(globals.client().groups().await?, group)
 }
 
-/// Returns one of these groups.
 pub fn find_group(groups: Vec<GroupView>, group: &GroupName) -> Result<GroupView, CommandError> {
     let found = groups.into_iter().find(|it| it.name == group.as_str());
     found.ok_or_else(|| {
@@ -223,7 +228,8 @@ pub fn find_group(groups: Vec<GroupView>, group: &GroupName) -> Result<GroupView
     })
 }
 
-/// Waits until servers have taken up a group, and until a leader is known again. The daemon here may be one of them.
+/// Waits until the servers have joined a group, and a leader is known again. The local daemon may
+/// be among those that restart.
 pub async fn await_joined(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -254,7 +260,8 @@ pub async fn await_joined(
     }
 }
 
-/// Waits until servers run the release of their group and get users, and returns what to tell about them.
+/// Waits until the servers run their group's release and receive traffic. Returns the message to
+/// print.
 pub async fn await_serving(
     globals: &GlobalOptions,
     group: &GroupName,

@@ -1,4 +1,5 @@
-//! Own lines of a group in a command that prepares servers: from the person, from the mesh, or from another server.
+//! Finds a group's config snippets (the admin's additions for nginx and PHP) when servers are
+//! provisioned. They come from `--lines`, from the mesh, or from files on another server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +18,10 @@ use crate::provision::servers::{self, ProvisionConfirmation};
 use crate::ssh::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{confirm_offer, eprint_line, printable};
 
-/// Servers that are asked for the lines, if the first one cannot read them.
+/// Maximum number of other servers that are queried if the first one cannot read the snippets.
 const FALLBACK_SERVERS_MAX: usize = 3;
 
-/// Group whose lines a command needs.
+/// Access to the config snippets of one group.
 #[derive(Clone, Copy)]
 pub struct GroupSnippets<'a> {
     pub shared: &'a GlobalOptions,
@@ -30,7 +31,8 @@ pub struct GroupSnippets<'a> {
 }
 
 impl GroupSnippets<'_> {
-    /// Refuses a person's lines before any server is changed, if the mesh would not store them or no server would read them.
+    /// Rejects snippets that the mesh would not store or that no server would read. Called before
+    /// any server is changed.
     pub async fn check(
         self,
         blueprint: &GroupBlueprint,
@@ -88,7 +90,7 @@ impl GroupSnippets<'_> {
             .await
     }
 
-    /// Returns the lines that the mesh has, if there are any.
+    /// Returns the snippets that are stored in the mesh, if any.
     pub async fn stored(self) -> Result<Option<ConfigSnippets>, CommandError> {
         let Self { shared, mesh, status, group } = self;
         let Some(view) = status.group(group).filter(|view| !view.settings.lines.is_empty()) else {
@@ -113,7 +115,8 @@ impl GroupSnippets<'_> {
         snippets.check().map(|()| Some(snippets)).map_err(CommandError::refused)
     }
 
-    /// Returns the lines for new servers that read these `parts`. Those that stand only on other servers are offered, or named in a warning.
+    /// Returns the snippets for new servers that read these `parts`. For snippets that exist only
+    /// as files on another server, offers to store them in the mesh, or prints a warning.
     pub async fn for_new_servers(
         self,
         parts: &BTreeSet<SnippetTarget>,
@@ -160,7 +163,7 @@ impl GroupSnippets<'_> {
         Ok(snippets)
     }
 
-    /// Adds files of a server to the group's lines, if the person agrees after seeing them.
+    /// Shows snippet files of `server`, and adds them to the group's snippets if the admin agrees.
     async fn offer_import(
         self,
         server: &str,
@@ -211,9 +214,9 @@ pub fn is_unreachable(status: &MeshStatus, server: &str) -> bool {
     status.silent.iter().flatten().any(|silent| silent == server)
 }
 
-/// Returns the present setup of each server that answers, and the last known one of the others.
+/// Returns the current setup of each reachable server, and the last known setup of the others.
 pub async fn local_setups(mesh: &MeshHandle, status: &MeshStatus) -> BTreeMap<String, LocalSetup> {
-    // An older baton knows none.
+    // An older baton does not support this step.
     let fresh: BTreeMap<_, _> = mesh.run_step(SetupStep::LocalSetups).await.unwrap_or_default();
     status.local_setups.clone().into_iter().chain(fresh).collect_map()
 }

@@ -1,4 +1,4 @@
-//! Connection that several calls of `ssh` share, so that a person logs in once.
+//! An ssh master connection that several `ssh` commands share, so that the user logs in only once.
 
 use std::ffi::OsString;
 use std::fs::{self};
@@ -17,27 +17,29 @@ use super::shell::for_any_shell;
 use super::sudo::{LOGIN_PROBE_SCRIPT, LoginProbe};
 use super::{COMMON_OPTIONS, CONNECTION_FAILED_CODE, ssh, sudo_user};
 
-/// Bytes that the start files of a login may print.
+/// Maximum number of bytes that the login shell's startup files may print.
 const NOISE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Time in which the process of a lost connection ends, after that of a command has.
+/// When a connection is lost, the master process exits at most this long after a command's `ssh`.
 const MASTER_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Process of `ssh` that holds a connection. It ends with this process, whose pipe is its input.
+/// The `ssh` process that holds the connection. Its input is a pipe from this process, so it exits
+/// when this process does.
 #[derive(Debug)]
 pub struct SshMaster {
     master: Mutex<Child>,
-    /// Private directory of its socket.
+    /// Private directory for the control socket.
     directory: TempDir,
 }
 
-/// Returns whether a person sees questions.
+/// Returns whether a user would see a prompt.
 pub fn can_prompt() -> bool {
     io::stderr().is_terminal()
 }
 
 impl SshMaster {
-    /// Logs in. The user's own configuration decides about unknown host keys. Blocks.
+    /// Logs in, and blocks until that is done. The user's ssh configuration decides about unknown
+    /// host keys.
     pub fn open(login: &Login) -> Result<(Self, LoginProbe), CommandError> {
         let failed = |error: io::Error| {
             CommandError::error(format!("{}: ssh cannot be run: {error}", login.host))
@@ -69,7 +71,7 @@ impl SshMaster {
     }
 
     fn start(login: &Login) -> io::Result<Self> {
-        // Not in TMPDIR: the path of a socket has about 100 bytes at most.
+        // Not in `TMPDIR`, because a socket's path is limited to about 100 bytes.
         let directory = access::temporary_directory("/tmp", "baton-ssh-")?;
         let owner = sudo_user().and_then(|_| std::env::var("SUDO_UID").ok()?.parse().ok());
         std::os::unix::fs::chown(&directory, owner, None)?;
@@ -107,7 +109,7 @@ impl SshMaster {
             .collect()
     }
 
-    /// Lets a port of this machine lead to an address on the server. Returns whether the port was free.
+    /// Forwards a local port to an address on the server. Returns whether the port was free.
     pub fn forward(&self, local: SocketAddr, target: SocketAddr) -> bool {
         let mut ssh = ssh();
         ssh.args(["-F", "/dev/null", "-O", "forward", "-L", &format!("{local}:{target}"), "-S"])
@@ -115,7 +117,7 @@ impl SshMaster {
         ssh.arg("server").output().is_ok_and(|it| it.status.success())
     }
 
-    /// Returns whether the connection has ended, or ends in a moment.
+    /// Returns whether the connection has closed. Waits up to [`MASTER_EXIT_TIMEOUT`] for that.
     pub fn is_lost(&self) -> bool {
         let (mut master, started) =
             (self.master.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
@@ -132,7 +134,8 @@ impl SshMaster {
 impl Drop for SshMaster {
     fn drop(&mut self) {
         let master = self.master.get_mut().unwrap_or_else(PoisonError::into_inner);
-        // By this signal, `ssh` also ends a proxy, and `runuser` passes it on. These calls fail if it has ended already.
+        // On SIGTERM, `ssh` also stops its proxy command, and `runuser` forwards the signal. The
+        // calls fail if the process has already exited.
         if matches!(master.try_wait(), Ok(None)) {
             let _ = rustix::process::kill_process(
                 rustix::process::Pid::from_child(master),

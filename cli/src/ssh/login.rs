@@ -1,4 +1,4 @@
-//! Logins on other servers, with advice for those that fail.
+//! The parameters of an ssh login, and error messages with advice for logins that fail.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,8 @@ pub const UNKNOWN_HOST_KEY: &str = "the host key is not known here";
 /// Part of the warning that `ssh` prints about a key file that does not exist.
 const KEY_FILE_MISSING: &str = "not accessible: No such file";
 
-/// Command that asks about a new host key and stores it for all users, whatever `~/.ssh/config` says.
+/// Command that prompts for a new host key and stores it for all users, whatever `~/.ssh/config`
+/// says.
 const ACCEPT_HOST_KEY_COMMAND: &str =
     "ssh -o StrictHostKeyChecking=ask -o UserKnownHostsFile=/etc/ssh/ssh_known_hosts";
 
@@ -19,11 +20,11 @@ const ACCEPT_HOST_KEY_COMMAND: &str =
 pub struct Login {
     /// Name of the server in messages.
     pub host: String,
-    /// Address of the server or its name for `ssh`, with the user before an `@` if there is one.
+    /// Address or ssh alias of the server, optionally preceded by `USER@`.
     pub destination: String,
-    /// Port of the ssh server, unless it is the one that `ssh` would use.
+    /// `None` leaves the port to `ssh`.
     pub port: Option<u16>,
-    /// File with the private key, unless `ssh` finds the right one.
+    /// File with the private key. `None` leaves the choice to `ssh`.
     pub key_file: Option<String>,
 }
 
@@ -42,7 +43,7 @@ impl Login {
         port.chain(key_file).collect()
     }
 
-    /// Returns the command with which a person can log in.
+    /// Returns the command with which a user can log in by hand.
     pub fn command(&self) -> String {
         let is_plain = |c: char| c.is_alphanumeric() || "@%+=:,./~_-".contains(c);
         let word =
@@ -51,7 +52,6 @@ impl Login {
         format!("ssh {}", options.map(word).collect::<Vec<_>>().join(" "))
     }
 
-    /// Returns the name of the server in the file `known_hosts`.
     fn known_hosts_name(&self) -> String {
         let address = without_user(&self.destination);
         match self.port {
@@ -60,7 +60,7 @@ impl Login {
         }
     }
 
-    /// Explains why there is no connection, and names the command that helps.
+    /// Explains a failed login from the standard error of `ssh`, and suggests a command.
     pub fn explain_failure(&self, stderr: &str) -> String {
         let (host, login_command) = (&self.host, self.command());
         if stderr.contains("HOST IDENTIFICATION HAS CHANGED") {

@@ -1,4 +1,5 @@
-//! Runs commands on other servers through the caller's own `ssh`, with the caller's keys, agent and configuration.
+//! Runs commands as root on other servers through the system's `ssh`, with the admin's keys, agent
+//! and configuration.
 
 mod connection;
 pub mod login;
@@ -20,11 +21,11 @@ use login::Login;
 use serde::de::DeserializeOwned;
 use sudo::RootAccess;
 
-/// Options that keep `ssh` from asking questions, and from trusting an unknown server.
+/// Keep `ssh` from prompting, and from trusting an unknown server.
 const BATCH_OPTIONS: [&str; 2] = ["-oBatchMode=yes", "-oStrictHostKeyChecking=yes"];
 
-/// Options that keep `ssh` from waiting for ever, from running a command of the user's configuration instead, and from taking the `~` at
-/// the beginning of a secret for a key of its own.
+/// Keep `ssh` from waiting forever, from running a `RemoteCommand` of the user's configuration, and
+/// from treating a `~` at the start of a secret as its escape character.
 const COMMON_OPTIONS: [&str; 5] = [
     "-oEscapeChar=none",
     "-oConnectTimeout=10",
@@ -33,13 +34,14 @@ const COMMON_OPTIONS: [&str; 5] = [
     "-oRemoteCommand=none",
 ];
 
-/// Exit code of `ssh` if the connection has failed. All others are those of the remote command.
+/// Exit code of `ssh` if the connection has failed. All other codes come from the remote command.
 pub const CONNECTION_FAILED_CODE: i32 = 255;
 
-/// Search path of root. A login over ssh may lack the directories that `dpkg` needs.
+/// `ROOT_PATH` for commands that run as root. That of an ssh login may lack the directories that
+/// `dpkg` needs.
 const ROOT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Checks that `ssh` cannot take the text for an option.
+/// Rejects a destination that is empty, or that `ssh` would parse as an option.
 pub fn parse_destination(text: &str) -> Result<String, String> {
     match text.is_empty() || text.starts_with('-') {
         true => Err("this is not a server: write HOST or USER@HOST, as for ssh".to_owned()),
@@ -47,28 +49,28 @@ pub fn parse_destination(text: &str) -> Result<String, String> {
     }
 }
 
-/// Server on which commands run as root.
+/// A login on a server, through which commands run as root.
 #[derive(Debug)]
 pub struct SshSession {
     /// Name of the server in messages.
     pub host: String,
     pub login: Login,
     root: RootAccess,
-    /// Connection that all commands share; without it, each has its own.
+    /// Connection that all commands share. If `None`, each command opens its own.
     connection: Option<SshMaster>,
-    /// Whether systemd had stopped baton's daemon at the login.
+    /// Whether systemd reported baton's daemon as stopped at login.
     pub is_daemon_stopped: bool,
 }
 
 /// Standard input of a remote command.
 pub enum Input<'a> {
     Empty,
-    /// Text, such as a token. No list of processes shows it.
+    /// Text such as a token. Unlike an argument, it does not appear in the process list.
     Text(&'a str),
     File(File),
 }
 
-/// Result of a remote command.
+/// Exit status and output of a finished script.
 pub struct ScriptOutput {
     pub succeeded: bool,
     status: ExitStatus,
@@ -83,7 +85,8 @@ impl ScriptOutput {
         Self { succeeded: output.status.success(), status: output.status, stdout, stderr }
     }
 
-    /// Returns the error of a baton that has failed on `host`, with its exit code.
+    /// Converts the output of a `baton` command that failed on `host` to an error with the same
+    /// exit code.
     pub fn to_error(&self, host: &str) -> CommandError {
         let reason = self.stderr.trim().trim_start_matches("baton: ");
         let reason = if reason.is_empty() { "the command was cut off there" } else { reason };
@@ -93,7 +96,8 @@ impl ScriptOutput {
 }
 
 impl SshSession {
-    /// Logs in once, to see whether commands can run as root. Asks nothing.
+    /// Logs in once to check that commands can run as root. Never prompts, and keeps no connection
+    /// open.
     pub fn connect_unattended(login: impl Into<Login>) -> Result<Self, CommandError> {
         let login = login.into();
         let mut remote = Self {
@@ -117,7 +121,8 @@ impl SshSession {
         Ok(remote)
     }
 
-    /// Opens one connection for all commands. At a terminal, `ssh` and `sudo` may ask the person.
+    /// Opens one connection that all commands share. On a terminal, `ssh` and `sudo` may prompt the
+    /// user.
     pub fn open(login: Login) -> Result<Self, CommandError> {
         let (connection, probe) = tokio::task::block_in_place(|| SshMaster::open(&login))?;
         let root = probe.root_access(&login, connection::can_prompt())?;
@@ -130,7 +135,7 @@ impl SshSession {
         })
     }
 
-    /// Asks now for the password that `sudo` needs, if it needs one. Returns that password.
+    /// Returns the password that `sudo` needs, if any, and prompts for it the first time.
     pub fn sudo_password(&self) -> Result<Option<&str>, CommandError> {
         let accepts = |password: &str| {
             Ok(self
@@ -140,7 +145,8 @@ impl SshSession {
         self.root.password(&self.host, accepts)
     }
 
-    /// Returns whether a command at a terminal would ask for a password that the person has typed already.
+    /// Returns whether a command on a terminal would prompt for a password that the user has
+    /// already typed.
     pub fn would_prompt_again(&self) -> bool {
         self.root.has_password()
     }
@@ -150,7 +156,7 @@ impl SshSession {
         self.run_to_completion(self.as_root(script, false), self.sudo_password()?, input)
     }
 
-    /// Runs baton with these words as root, and reads its JSON.
+    /// Runs `baton` as root with these arguments, and parses its JSON output.
     pub fn run_json<T: DeserializeOwned>(
         &self,
         args: &str,
@@ -166,7 +172,8 @@ impl SshSession {
         if !result.succeeded {
             return Err(result.to_error(&self.host));
         }
-        // `baton-api` has compiled the decoders for bytes already. Those for text would be a second copy of each.
+        // Parse from bytes, as `baton-api` does. `from_str` would compile a second copy of each
+        // deserializer.
         let parsed = serde_json::from_slice(result.stdout.as_bytes());
         parsed.map_err(|error| {
             CommandError::error(format!(
@@ -176,14 +183,15 @@ impl SshSession {
         })
     }
 
-    /// Starts a shell script as root. Its output and its errors go into pipes, for [`shell::forward_output`].
+    /// Starts a shell script as root, with standard output and standard error piped for
+    /// [`shell::forward_output`].
     pub fn start(&self, script: &str, input: Input<'_>) -> Result<Child, CommandError> {
         let mut ssh = self.as_root(script, false);
         ssh.stdout(Stdio::piped()).stderr(Stdio::piped());
         start(ssh, self.sudo_password()?, input).map_err(|error| self.spawn_error(&error))
     }
 
-    /// Like [`Self::start`], at the terminal of this process.
+    /// Like [`Self::start`], but attached to this process's terminal.
     pub fn start_on_terminal(&self, script: &str) -> Result<Child, CommandError> {
         self.as_root(script, true)
             .stdout(Stdio::piped())
@@ -191,7 +199,7 @@ impl SshSession {
             .map_err(|error| self.spawn_error(&error))
     }
 
-    /// Runs a shell script as root. All its output goes to the standard error of this process at once.
+    /// Runs a shell script as root, and streams all its output to this process's standard error.
     pub fn run_streaming(&self, script: &str, input: File) -> Result<ExitStatus, CommandError> {
         let child = self.start(script, Input::File(input))?;
         tokio::task::block_in_place(|| {
@@ -200,12 +208,14 @@ impl SshSession {
         .map_err(CommandError::error)
     }
 
-    /// Lets a port of this machine lead to an address on the server, for as long as the shared connection lasts.
+    /// Forwards a local port to an address on the server, for as long as the shared connection
+    /// lasts.
     pub fn forward(&self, local: SocketAddr, target: SocketAddr) -> bool {
         self.connection.as_ref().is_some_and(|it| it.forward(local, target))
     }
 
-    /// Fails if a command has ended because the shared connection has. The command's own exit code may be the same.
+    /// Fails if a command ended because the shared connection was lost. The exit code alone cannot
+    /// tell, because the command may exit with the same code.
     pub fn check_connection(&self, status: ExitStatus) -> Result<(), CommandError> {
         let Some(connection) =
             self.connection.as_ref().filter(|_| status.code() == Some(CONNECTION_FAILED_CODE))
@@ -228,9 +238,11 @@ impl SshSession {
         }
     }
 
-    /// Returns the call of `ssh` that runs a shell script as root. A baton in it works on that server, whatever root has connected to.
+    /// Returns the `ssh` command that runs a shell script as root. `BATON_SSH` is emptied, so that
+    /// a `baton` in the script works on that server even if root has saved other servers.
     fn as_root(&self, script: &str, has_terminal: bool) -> Command {
-        // At a terminal, the person must see what `sudo` asks.
+        // On a terminal, the user must see the prompt of `sudo`, so the marker is printed before
+        // it.
         let (first, script, terminal) = match has_terminal {
             true => (shell::PRINT_MARKER, script.to_owned(), "-t"),
             false => ("", shell::with_markers(script), "-T"),
@@ -265,7 +277,7 @@ impl SshSession {
         password: Option<&str>,
         input: Input<'_>,
     ) -> Result<ScriptOutput, CommandError> {
-        // Other tasks go on meanwhile, such as the setup of other servers.
+        // Other tasks, such as the setup of other servers, keep running meanwhile.
         let output = tokio::task::block_in_place(|| output(ssh, password, input))
             .map_err(|error| self.spawn_error(&error))?;
         let result = ScriptOutput::from_output(&output);
@@ -306,7 +318,8 @@ fn output(mut command: Command, password: Option<&str>, input: Input<'_>) -> io:
     start(command, password, input)?.wait_with_output()
 }
 
-/// Starts a command. A password is the first line of its input, and `sudo` reads no further.
+/// Starts a command. A password is sent as the first line of its input, and `sudo` reads only that
+/// line.
 fn start(mut command: Command, password: Option<&str>, input: Input<'_>) -> io::Result<Child> {
     let rest: Box<dyn Read + Send> = match (password, input) {
         (None, Input::Empty) => return command.stdin(Stdio::null()).spawn(),
@@ -318,19 +331,21 @@ fn start(mut command: Command, password: Option<&str>, input: Input<'_>) -> io::
     let mut all = Cursor::new(password.map(|it| format!("{it}\n")).unwrap_or_default()).chain(rest);
     let mut child = command.stdin(Stdio::piped()).spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
-        // If the command ends early, its own message says more than the broken pipe.
+        // Write errors are ignored. If the command exits early, its own message says more than a
+        // broken pipe.
         std::thread::spawn(move || io::copy(&mut all, &mut stdin));
     }
     Ok(child)
 }
 
-/// Returns the person who called `sudo`, if anybody did.
+/// Returns the user who ran this process through `sudo`, if any.
 pub fn sudo_user() -> Option<String> {
     let user = std::env::var("SUDO_USER").ok().filter(|name| name != "root");
     user.filter(|_| rustix::process::geteuid().is_root())
 }
 
-/// Returns `ssh`, run by the person who called `sudo`: root has other keys, and knows other servers.
+/// Returns an `ssh` command. Under `sudo` it runs as the original user, because root has other keys
+/// and other known hosts.
 fn ssh() -> Command {
     match sudo_user() {
         Some(user) => {
@@ -347,12 +362,11 @@ pub fn without_user(host: &str) -> &str {
     host.rsplit('@').next().unwrap_or(host)
 }
 
-/// Quotes a text for a shell.
 pub fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// Returns the last line that is not empty. Earlier ones are often warnings or a banner.
+/// Returns the last non-empty line. Earlier lines are often warnings or a banner.
 pub fn last_line(text: &str) -> &str {
     text.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("no reason was given")
 }

@@ -1,4 +1,4 @@
-//! Long step on a server, whose lines of progress a person sees at once.
+//! Runs a long step on a server, and prints its progress lines as they arrive.
 
 use std::io::{self, Write};
 
@@ -9,13 +9,12 @@ use serde::de::DeserializeOwned;
 use super::{Input, ScriptOutput, SshSession, shell, without_user};
 use crate::terminal::output::{eprint_line, single_line};
 
-/// Bytes of errors that are kept.
 const STDERR_BYTES_MAX: usize = 64 * 1024;
 
-/// Standard error of the step.
+/// Receives the step's standard error. Prints progress lines at once, and buffers the rest.
 struct ProgressFilter<'a> {
     server: &'a str,
-    /// All other lines, and the one that is not complete yet.
+    /// Lines that are not progress lines, followed by the incomplete last line.
     buffer: Vec<u8>,
     line_start: usize,
 }
@@ -46,7 +45,7 @@ impl Write for ProgressFilter<'_> {
     }
 }
 
-/// Like [`SshSession::run_json`].
+/// Like [`SshSession::run_json`], but prints progress lines while the command runs.
 pub(super) fn run_json<T: DeserializeOwned>(
     server: &SshSession,
     args: &str,

@@ -1,4 +1,7 @@
-//! Way past the login's shell: it interprets no word of a command, and nothing that its start files print gets into the output.
+//! Protects a remote command from the user's login shell.
+//!
+//! The script is sent in base64, so the login shell interprets none of it. The script prints a
+//! marker first, so that output of the shell's startup files can be dropped.
 
 use std::ffi::OsStr;
 use std::fmt::Write as _;
@@ -12,21 +15,22 @@ use rustix::event::{PollFd, PollFlags, poll};
 
 use super::shell_quote;
 
-/// Bytes before a script's own output. A terminal passes them unchanged.
+/// Printed before a script's own output. A terminal passes these bytes through unchanged.
 const MARKER: &[u8] = b"\x1ebaton\x1e";
 
 /// Command that prints [`MARKER`].
 pub const PRINT_MARKER: &str = r"printf '\036baton\036'";
 
-/// Bytes before the mark that are kept, in case that no mark comes.
+/// Maximum number of bytes before the marker that are kept, to be shown if no marker comes.
 const NOISE_BYTES_MAX: usize = 64 * 1024;
 
-/// Returns a script that marks where its own output and errors begin.
+/// Prefixes a script with commands that print the marker to standard output and standard error.
 pub fn with_markers(script: &str) -> String {
     format!("{PRINT_MARKER}; {PRINT_MARKER} >&2\n{script}")
 }
 
-/// Returns the command line that lets `sh` run a script. It means the same to bash, dash, zsh, fish and tcsh, which differ in quotes.
+/// Returns a command line that runs `script` with `sh`. It means the same in bash, dash, zsh, fish
+/// and tcsh, whose quoting rules differ.
 pub fn for_any_shell(script: &str) -> String {
     format!(
         r#"exec sh -c 'eval "$(printf %s "$1" | base64 -d)"' sh {}"#,
@@ -34,7 +38,7 @@ pub fn for_any_shell(script: &str) -> String {
     )
 }
 
-/// Quotes a word for `sh`, also one that is not UTF-8.
+/// Quotes an argument for `sh`, even if it is not UTF-8.
 pub fn quote_os_str(arg: &OsStr) -> String {
     let mut text = if arg.is_empty() { shell_quote("") } else { String::new() };
     for chunk in arg.as_bytes().utf8_chunks() {
@@ -44,7 +48,8 @@ pub fn quote_os_str(arg: &OsStr) -> String {
     text
 }
 
-/// Returns what comes after the mark. Without one, the script has not begun, and all of it may say why.
+/// Returns the bytes after the marker. Without a marker, the script never started, and all bytes
+/// are returned because they may say why.
 pub fn script_output(bytes: &[u8]) -> &[u8] {
     after_marker(bytes).unwrap_or(bytes)
 }
@@ -53,16 +58,16 @@ fn after_marker(bytes: &[u8]) -> Option<&[u8]> {
     bytes.get(bytes.windows(MARKER.len()).position(|it| it == MARKER)? + MARKER.len()..)
 }
 
-/// Stream of a script.
+/// A script's standard output or standard error, with its destination.
 struct OutputStream<'a> {
     from: File,
     to: &'a mut dyn Write,
-    /// Last bytes before the mark; `None` once that has come.
+    /// The last bytes before the marker; `None` once the marker has arrived.
     noise: Option<Vec<u8>>,
 }
 
 impl OutputStream<'_> {
-    /// Passes on what can be read now. Returns whether more may come.
+    /// Forwards what can be read now. Returns `false` at the end of the stream.
     fn forward_available(&mut self, buffer: &mut [u8]) -> io::Result<bool> {
         let length = self.from.read(buffer)?;
         let new = buffer.get(..length).unwrap_or_default();
@@ -82,10 +87,11 @@ impl OutputStream<'_> {
     }
 }
 
-/// Passes on the output and the errors of a [`with_markers`] script as they come, and waits for its end. Blocks.
+/// Forwards the standard output and standard error of a [`with_markers`] script as they arrive, and
+/// blocks until it exits.
 ///
 /// # Errors
-/// The output cannot be written, for another reason than that its reader has gone.
+/// Fails if the output cannot be written. A broken pipe is not an error.
 pub fn forward_output(
     mut child: Child,
     output: &mut dyn Write,
@@ -131,7 +137,8 @@ mod tests {
 
     use super::*;
 
-    /// Runs a script as sshd would with this login shell, after a start file that prints to both streams.
+    /// Runs a script as sshd would with this login shell, after a startup file that prints to both
+    /// streams.
     fn run_through(shell: &str, script: &str, input: &[u8]) -> (Option<i32>, Vec<u8>, Vec<u8>) {
         let (home, mut file) = (tempfile::tempdir().unwrap(), tempfile::tempfile().unwrap());
         file.write_all(input).and_then(|()| file.rewind()).unwrap();

@@ -1,4 +1,7 @@
-//! Mesh of a command that sets up or upgrades servers: it asks the daemon of its own machine, or from a laptop that of a server.
+//! Runs setup steps as root on a server of the mesh, either on this machine or over ssh.
+//!
+//! A [`SetupStep`] is a small remote procedure call: over ssh, it is sent as JSON to the hidden
+//! command `baton setup-step`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,10 +35,10 @@ use crate::provision::replacement::{RoleAssignment, remove_dead_server};
 /// Time limit for the new servers to connect to each other and to become voters.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Pause between two looks at the mesh.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Way to a daemon of the mesh. Cheap to clone.
+/// Access to baton on one server of the mesh: this machine, or another one over ssh. Cheap to
+/// clone.
 #[derive(Clone)]
 pub enum MeshHandle {
     Local(GlobalOptions),
@@ -43,7 +46,7 @@ pub enum MeshHandle {
 }
 
 impl MeshHandle {
-    /// Returns the mesh of this machine, or that of the laptop's project.
+    /// On a laptop, connects to a server of the current project. Otherwise returns this machine.
     pub fn connect(globals: &GlobalOptions) -> Result<Self, CommandError> {
         Ok(match &globals.laptop {
             Some(laptop) => Self::Ssh(Arc::new(laptop.connect()?)),
@@ -51,7 +54,8 @@ impl MeshHandle {
         })
     }
 
-    /// Returns the status. Every released baton answers this and [`Self::nodes`], so an upgrade needs nothing else.
+    /// Every released version of baton supports this and [`Self::nodes`], and an upgrade relies on
+    /// nothing else.
     pub async fn status(&self) -> Result<MeshStatus, CommandError> {
         match self {
             Self::Local(globals) => globals.client().status().await,
@@ -66,7 +70,7 @@ impl MeshHandle {
         }
     }
 
-    /// Takes a step of the setup, and returns its result.
+    /// Runs a step on the server, and returns its result.
     pub async fn run_step<T: DeserializeOwned>(&self, step: SetupStep) -> Result<T, CommandError> {
         match self {
             Self::Local(globals) => {
@@ -81,7 +85,8 @@ impl MeshHandle {
             {
                 super::progress::run_json(server, "setup-step", &json!(step).to_string())
             }
-            // Its refusal is that of the mesh, whichever server is asked.
+            // A rejection comes from the mesh and not from this particular server, so the server's
+            // name is removed from the message.
             Self::Ssh(server) if matches!(step, SetupStep::Preview(_)) => server
                 .run_json("setup-step", Input::Text(&json!(step).to_string()))
                 .map_err(|mut failed| {
@@ -100,69 +105,70 @@ impl MeshHandle {
     }
 }
 
-/// Step of a setup, which root takes on one server.
+/// An operation that root runs on one server during a setup. The variant names are the wire format
+/// between versions of baton.
 #[derive(Serialize, Deserialize)]
 pub enum SetupStep {
-    /// Says whether this server can let others in.
+    /// Returns whether this server can admit new members.
     CanAdmit,
-    /// Gives the id of the mesh from which this one was imported, if any.
+    /// Returns the id of the mesh from which this one was imported, if any.
     Predecessor,
-    /// Makes a token for one server.
+    /// Creates a join token for one server.
     Token(MemberRole),
-    /// Makes a signing key.
+    /// Creates a signing key.
     Key(KeyName, Rights),
-    /// Gives the id and the rights of this server's signing key, if it has one.
+    /// Returns the id and the rights of this server's signing key, if it has one.
     OwnKey,
-    /// Gives the servers that can deploy.
+    /// Returns the servers that can deploy.
     Deployers,
-    /// Lets a key deploy to a group. Says whether that is new.
+    /// Allows a key to deploy to a group. Returns whether that is a change.
     LetDeploy(KeyId, GroupName),
-    /// Waits until all servers reach each other, and until enough of them vote. Gives the status.
+    /// Waits until all servers reach each other and enough of them are voters. Returns the status.
     Complete,
-    /// Like `Complete`, without these servers, which were silent before.
+    /// Like `Complete`, but ignores these servers, which were already unreachable.
     CompleteWithout(Vec<String>),
-    /// Gives what a group needs on this server.
+    /// Returns what a group needs on this server, as a model for other servers.
     Describe(GroupName),
-    /// Gives the certificate that a person has given to a group on this server, if any.
+    /// Returns the group's custom certificate, if this server has one.
     Certificate(GroupName),
-    /// Gives the roles of a dead or removed server.
+    /// Returns the roles of a dead or removed server.
     Roles(NodeName),
-    /// Removes a dead server. Gives the permit that it still holds.
+    /// Removes a dead server. Returns the permit that it still holds.
     MakeRoom(NodeName),
-    /// Gives roles to the successor of a dead server. Gives the lines for a person.
+    /// Assigns roles to the replacement of a dead server. Returns the lines to print.
     Succeed(RoleAssignment),
-    /// Ends the build of an upload.
+    /// Cancels the build of an upload.
     CancelBuild(ChunkHash),
-    /// Gives the changes that a request would make.
+    /// Returns the changes that a provisioning request would make.
     Plan(Box<ProvisionRequest>),
-    /// Makes those changes, if they still are the ones that were shown.
+    /// Provisions this server, if the changes are still those in `shown`.
     Prepare { request: Box<ProvisionRequest>, shown: PlanSummary, reloads: bool },
-    /// Undoes those for a removed group. Gives what stays.
+    /// Undoes the provisioning for a removed group. Returns what remains.
     Undo(GroupName),
-    /// Gives the own lines that the mesh has for a group, if this server can read them.
+    /// Returns the config snippets that the mesh stores for a group, if this server can read them.
     StoredLines(GroupName),
-    /// Gives those on this server's disk.
+    /// Returns a group's config snippets from this server's disk.
     LinesHere(GroupName),
-    /// Replaces those of the mesh.
+    /// Replaces the config snippets that the mesh stores for a group.
     StoreLines { group: GroupName, lines: ConfigSnippets, dry_run: bool },
-    /// Gives the conversion of this server, in words.
+    /// Describes how this server's units would be converted.
     ProposeConversion(GroupName, ConversionTarget),
-    /// Makes it, under a permit.
+    /// Converts this server's units as proposed, under a permit.
     Convert(GroupName, ConversionTarget, Box<ConversionProposal>),
-    /// Gives the setup of each server that answers.
+    /// Returns the local setup of each reachable server.
     LocalSetups,
-    /// Gives the ports at which programs of this server listen.
+    /// Returns the TCP ports that are listening on this server.
     ListeningPorts,
-    /// Gives the document of a group.
+    /// Returns a group's document.
     Document(GroupName),
-    /// Gives the effect of another one.
+    /// Returns what replacing a group's document would change.
     Preview(Box<DocumentRequest>),
-    /// Gives the effect of a group's settings on its servers.
+    /// Returns the effect of a group's settings on its servers.
     Effects(GroupName),
 }
 
 impl SetupStep {
-    /// Takes the step on this server.
+    /// Runs the step on this machine.
     pub async fn execute(self, globals: &GlobalOptions) -> Result<Value, CommandError> {
         let context = globals.client_context();
         Ok(match self {
@@ -254,12 +260,12 @@ impl SetupStep {
     }
 }
 
-/// Returns the lines that this server's daemon can read.
+/// Returns a group's config snippets, if this server's daemon can read them.
 async fn stored_snippets(
     globals: &GlobalOptions,
     group: &GroupName,
 ) -> Result<Option<ConfigSnippets>, CommandError> {
-    // The daemon would leave a file that this command can neither read nor delete.
+    // The daemon hands the snippets over in a file that only root can read and delete.
     if !rustix::process::geteuid().is_root() {
         return Ok(None);
     }
@@ -269,6 +275,8 @@ async fn stored_snippets(
         .map_err(|error| CommandError::error(format!("{}: {error}", file.display())))
 }
 
+/// Waits until all servers except those in `unreachable_servers` reach each other, and enough of
+/// them are voters.
 async fn wait_until_converged(
     globals: &GlobalOptions,
     unreachable_servers: &[String],
@@ -282,7 +290,8 @@ async fn wait_until_converged(
         });
         let has_enough_voters =
             observations.status.voters_to_spare > 0 || observations.status.members < 3;
-        // A daemon that has restarted for its new key is connected a moment before the leader has its report.
+        // A daemon that has restarted for its new key is connected slightly before the leader has
+        // its report.
         let all_reachable = observations
             .status
             .silent

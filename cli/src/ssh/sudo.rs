@@ -1,4 +1,4 @@
-//! Way in which a login becomes root.
+//! Finds out how an ssh login becomes root, and prompts for the `sudo` password if one is needed.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 
@@ -7,16 +7,17 @@ use baton_api::exit::CommandError;
 use super::login::Login;
 use super::{last_line, without_user};
 
-/// Prints one line with the state of baton's daemon, and with `root`, `sudo`, or the reason why `sudo` refuses. With `log_input`, `sudo`
-/// would leave the input non-blocking.
+/// Prints one line with the state of baton's daemon, followed by `root`, `sudo`, or the reason why
+/// `sudo` fails. `sudo` reads from `/dev/null`, because with `log_input` it would leave standard
+/// input non-blocking.
 pub const LOGIN_PROBE_SCRIPT: &str = r#"if [ "$(id -u)" = 0 ]; then way=root; else way=$(LC_ALL=C sudo -n true </dev/null 2>&1) && way=sudo; fi
 printf '\nbaton login: %s: %s\n' "$(systemctl is-active baton 2>/dev/null)" "$(printf %s "$way" | tail -n 1)"
 "#;
 
-/// Times that a person is asked for one server's password.
+/// Maximum number of password prompts for one server.
 const ATTEMPTS_MAX: usize = 3;
 
-/// Last password that a server has accepted. The other servers of the command are tried with it first.
+/// Tried first on the command's other servers, so that the user usually types it only once.
 static LAST_ACCEPTED_PASSWORD: Mutex<Option<String>> = Mutex::new(None);
 
 /// Result of [`LOGIN_PROBE_SCRIPT`].
@@ -26,7 +27,8 @@ pub struct LoginProbe {
 }
 
 impl LoginProbe {
-    /// Reads the result from a line of the output. The start files of a login may print others.
+    /// Parses a line of the probe's output. Returns `None` for other lines, such as those of the
+    /// shell's startup files.
     pub fn parse_line(line: &str) -> Option<Self> {
         let (daemon, sudo_result) = line.strip_prefix("baton login: ")?.split_once(": ")?;
         Some(Self {
@@ -35,12 +37,13 @@ impl LoginProbe {
         })
     }
 
-    /// Returns the result of a probe that has not run, and has printed these errors.
+    /// Returns the result for a probe that did not run, with the last error line as the reason.
     pub fn from_stderr(errors: &str) -> Self {
         Self { is_daemon_stopped: false, sudo_result: last_line(errors).to_owned() }
     }
 
-    /// Returns the way to root. A password is one only if a person can be asked.
+    /// Returns how the login becomes root. A `sudo` that needs a password is accepted only if the
+    /// user can be prompted.
     pub fn root_access(&self, login: &Login, can_prompt: bool) -> Result<RootAccess, CommandError> {
         match self.sudo_result.as_str() {
             "root" => Ok(RootAccess::AlreadyRoot),
@@ -66,13 +69,12 @@ impl LoginProbe {
     }
 }
 
-/// Way in which a login becomes root.
+/// How a login becomes root.
 pub enum RootAccess {
-    /// The login is root.
     AlreadyRoot,
-    /// `sudo` asks nothing.
+    /// `sudo` needs no password.
     Sudo,
-    /// `sudo` needs a password, which is asked for when it is needed first.
+    /// `sudo` needs a password. The user is prompted on first use.
     Password(OnceLock<String>),
 }
 
@@ -83,8 +85,9 @@ impl std::fmt::Debug for RootAccess {
 }
 
 impl RootAccess {
-    /// Returns the words before a command. At a terminal, `sudo` itself asks. Otherwise it reads the first line of the input, and
-    /// `-k` makes it do so even if it remembers the password.
+    /// Returns the prefix that runs a command as root. On a terminal, `sudo` prompts by itself.
+    /// Otherwise it reads the first line of the input, and `-k` makes it do so even if it has
+    /// cached credentials.
     pub fn prefix(&self, has_terminal: bool) -> &'static str {
         match self {
             Self::AlreadyRoot => "",
@@ -98,7 +101,8 @@ impl RootAccess {
         matches!(self, Self::Password(cached) if cached.get().is_some())
     }
 
-    /// Returns the password, if one is needed. Asks until the server `accepts` one.
+    /// Returns the password, if one is needed. Prompts until the server `accepts` one, up to
+    /// [`ATTEMPTS_MAX`] times.
     pub fn password(
         &self,
         host: &str,

@@ -1,4 +1,5 @@
-//! Console of the command line: standard output, standard error and the terminal.
+//! Terminal input and output of the command line. Implements the [`Console`] through which the
+//! library crates print and prompt.
 
 pub mod output;
 pub mod progress;
@@ -14,7 +15,7 @@ use crate::terminal::output::{OutputFormat, confirm_default_yes, eprint_line, pr
 use crate::terminal::progress::bar;
 use crate::views::rollout::RolloutPrinter;
 
-/// Console whose standard output has this format.
+/// Prints to standard output in the given format.
 pub struct TerminalConsole(pub OutputFormat);
 
 impl Console for TerminalConsole {

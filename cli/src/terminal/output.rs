@@ -1,4 +1,4 @@
-//! Output of the commands: text for people, JSON for scripts.
+//! Output of the commands (text for users, JSON for scripts), and yes/no prompts.
 
 use std::borrow::Cow;
 use std::io::IsTerminal;
@@ -9,7 +9,8 @@ use baton_host::kernel::wait_for_input;
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// Width up to which the cells of a table are padded. A longer cell of another server must not stretch all rows.
+/// Maximum width to which table cells are padded. One long cell, which may come from another
+/// server, must not stretch all rows.
 const COLUMN_WIDTH_MAX: usize = 200;
 
 /// Output format.
@@ -23,7 +24,7 @@ pub enum OutputFormat {
 }
 
 impl OutputFormat {
-    /// Returns the option that chooses this format in another command.
+    /// Returns the option that selects this format in another `baton` command.
     pub fn as_flag(self) -> &'static str {
         match self {
             Self::Text => "--output=text",
@@ -32,7 +33,7 @@ impl OutputFormat {
     }
 }
 
-/// Prints `value` as JSON, or as the text that `text` makes of it.
+/// Prints `value` as JSON, or as the string that `text` returns for it.
 pub fn show<T: Serialize>(format: OutputFormat, value: &T, text: impl FnOnce(&T) -> String) {
     match format {
         OutputFormat::Json => print_line(&serde_json::to_string(value).unwrap_or_default()),
@@ -45,7 +46,7 @@ pub fn print_done(format: OutputFormat, value: serde_json::Value, message: &str)
     show(format, &value, |_| message.to_owned());
 }
 
-/// Prints a line to standard output. A closed pipe is ignored, and causes no panic.
+/// Prints a line to standard output. Unlike `println!`, it does not panic on a closed pipe.
 pub fn print_line(text: &str) {
     use std::io::Write as _;
     let _ = writeln!(std::io::stdout(), "{}", printable(text));
@@ -54,42 +55,43 @@ pub fn print_line(text: &str) {
 /// Prints a line to standard error.
 pub fn eprint_line(line: &str) {
     use std::io::Write as _;
-    // In one write, or ssh may put standard output between the line and its end.
+    // Use a single write, or ssh may insert standard output between the line and its newline.
     let _ = std::io::stderr().write_all(format!("{}\n", printable(line)).as_bytes());
 }
 
-/// Asks a person at a terminal whether to go on. Scripts always do.
+/// Asks whether to continue. Enter means yes, and so does the absence of a terminal.
 pub fn confirm_default_yes(question: &str) -> bool {
     prompt_yes_no(std::io::stdout(), &format!("{question} [Y/n] "), true, None).unwrap_or(true)
 }
 
-/// Like [`confirm_default_yes`], for a step that does harm: only "yes" goes on. The question stands beside the warning, on standard error.
-/// Ansible and `ssh -t` give a script a terminal at which nobody answers, so silence goes on, too.
+/// Like [`confirm_default_yes`], for a harmful step: a user must type "yes". The prompt goes to
+/// standard error, next to the warning. A timeout counts as yes, because Ansible and `ssh -t` give
+/// a script a terminal that nobody watches.
 pub fn confirm_despite_warning(question: &str) -> bool {
     let question =
         format!("{question} Without an answer in {PROMPT_TIMEOUT:?}, it goes on. [y/N] ");
     prompt_yes_no(std::io::stderr(), &question, false, Some(PROMPT_TIMEOUT)).unwrap_or(true)
 }
 
-/// Asks a person at a terminal for a "yes" that nothing else can stand in for.
+/// Returns `true` only if a user types "yes" on a terminal.
 pub fn confirm_explicitly(question: &str) -> bool {
     prompt_yes_no(std::io::stderr(), &format!("{question} [y/N] "), false, None) == Some(true)
 }
 
-/// Like [`confirm_explicitly`], for an offer without which the command goes on. Silence declines it.
+/// Like [`confirm_explicitly`], for an optional step. A timeout counts as no.
 pub fn confirm_offer(offer: &str) -> bool {
     prompt_yes_no(std::io::stderr(), &format!("{offer} [y/N] "), false, Some(PROMPT_TIMEOUT))
         == Some(true)
 }
 
-/// Time after which a question counts as one that nobody reads.
+/// After this time, a prompt counts as unattended.
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn has_no_input_for(time: Duration) -> bool {
     wait_for_input(std::io::stdin(), Some(time)).is_ok_and(|has_input| !has_input)
 }
 
-/// Returns the answer of a person; `None` if there is nobody.
+/// Returns the user's answer, or `None` without a terminal or after a timeout.
 fn prompt_yes_no(
     mut terminal: impl std::io::Write + IsTerminal,
     question: &str,
@@ -113,14 +115,15 @@ fn prompt_yes_no(
     }
 }
 
-/// Escapes control characters, except for line ends and tabs. Much of the output comes from services and other
-/// nodes, and a terminal would obey their control sequences. The escapes are those of JSON, so that JSON keeps its
-/// value.
+/// Escapes control characters, except newlines and tabs. Much of the output comes from services and
+/// other nodes, and a terminal would obey their control sequences. The escapes are those of JSON,
+/// so JSON output keeps its value.
 pub fn printable(text: &str) -> Cow<'_, str> {
     escape_chars(text, |c| c.is_control() && !matches!(c, '\n' | '\t'))
 }
 
-/// Like [`printable`], but also escapes line ends and tabs: the text cannot pass for several lines.
+/// Like [`printable`], but also escapes newlines and tabs, so that the text cannot pose as several
+/// lines.
 pub fn single_line(text: &str) -> Cow<'_, str> {
     escape_chars(text, char::is_control)
 }
@@ -176,12 +179,11 @@ pub fn short_id(id: &str) -> String {
     id.chars().take(10).collect()
 }
 
-/// Returns yes or no.
 pub fn yes_or_no(value: bool) -> String {
     if value { "yes" } else { "no" }.to_owned()
 }
 
-/// Returns the names of a right in a table; without names, the right is for all.
+/// Formats the names to which a right is limited, for a table. `None` means that it applies to all.
 pub fn scope_cell(names: Option<&Vec<String>>) -> String {
     match names {
         None => "all".to_owned(),

@@ -1,4 +1,4 @@
-//! Progress bars on a terminal. Elsewhere, lines report the progress.
+//! Progress bars for a terminal. Without a terminal, callers print plain lines instead.
 
 use std::io::IsTerminal as _;
 
@@ -6,7 +6,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::terminal::output::OutputFormat;
 
-/// Returns a bar on standard error; `None` if nobody would see it.
+/// Returns a progress bar on standard error, or `None` for JSON output or without a terminal.
 pub fn bar(format: OutputFormat) -> Option<ProgressBar> {
     let live = format == OutputFormat::Text && std::io::stderr().is_terminal();
     live.then(|| {

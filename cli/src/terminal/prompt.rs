@@ -1,6 +1,8 @@
-//! Question for a secret at the terminal. The answer arrives whole or is refused, because nobody sees what was read.
+//! Prompts for a secret on the terminal. The input is read completely or rejected, because the user
+//! cannot see what was read.
 //!
-//! The terminal's own line editing would end the answer at the first line of a pasted key, and cut a line at 4,095 bytes.
+//! The terminal's own line editing is turned off: it would stop at the first line of a pasted key,
+//! and cut a line at 4,095 bytes.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
@@ -14,10 +16,10 @@ use rustix::termios::{
     InputModes, LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
 };
 
-/// Silence after a line break that ends the answer. It is for terminals that do not mark what is pasted.
+/// A pause this long after a newline ends the input. Terminals without bracketed paste need this.
 const END_OF_INPUT_DELAY: Duration = Duration::from_millis(400);
 
-/// Codes that turn these marks on and off, and the marks.
+/// Escape sequences that turn bracketed paste on and off, and that enclose pasted text.
 const BRACKETED_PASTE_ON: &str = "\x1b[?2004h";
 const BRACKETED_PASTE_OFF: &str = "\x1b[?2004l";
 const PASTE_START: &[u8] = b"\x1b[200~";
@@ -28,10 +30,10 @@ const CTRL_D: u8 = 4;
 const CTRL_U: u8 = 21;
 const BACKSPACES: [u8; 2] = [8, 127];
 
-/// Bytes that are kept: enough to see that an answer is too long, with a mark after it.
+/// Enough to detect an input that is too long, plus the end-of-paste sequence.
 const BUFFER_BYTES_MAX: usize = VARIABLE_BYTES_MAX + 2 + PASTE_END.len();
 
-/// Keys that were pressed so far.
+/// The input so far, with minimal line editing.
 #[derive(Default)]
 struct SecretInput {
     bytes: Vec<u8>,
@@ -45,7 +47,7 @@ enum InputState {
     #[default]
     Typing,
     Pasting,
-    /// The last key was Enter, or an unmarked paste has reached the end of a line.
+    /// The last key was Enter, or a paste without brackets has reached the end of a line.
     LineEnded,
     Ended,
     Canceled,
@@ -68,7 +70,7 @@ impl SecretInput {
             CTRL_D => self.state = InputState::Ended,
             CTRL_U => *self = Self::default(),
             _ if BACKSPACES.contains(&key) => {
-                // The further bytes of a character begin with the bits 10.
+                // Remove a whole character: UTF-8 continuation bytes start with the bits 10.
                 while self.bytes.pop().is_some_and(|it| it & 0xc0 == 0x80) {}
                 self.state = InputState::Typing;
             }
@@ -80,7 +82,7 @@ impl SecretInput {
     }
 
     fn push(&mut self, byte: u8) {
-        // The rest is still read, or the shell would run it.
+        // Keep reading an input that is too long, or the shell would run the rest.
         if self.bytes.len() >= BUFFER_BYTES_MAX {
             self.is_too_long = true;
             self.bytes.drain(..BUFFER_BYTES_MAX / 2);
@@ -113,7 +115,7 @@ impl SecretInput {
     }
 }
 
-/// Terminal that hands over each key at once, and shows none. It gets its settings back when this is dropped.
+/// A terminal in raw mode, without echo. Its settings are restored on drop.
 struct RawTerminal {
     input: File,
     original_settings: Termios,
@@ -122,7 +124,8 @@ struct RawTerminal {
 
 impl RawTerminal {
     fn open(question: &str) -> io::Result<Self> {
-        // A script may have given a file as standard input to a command that asks for the password of sudo.
+        // A script may have redirected standard input of a command that prompts for the `sudo`
+        // password.
         let input = match io::stdin().is_terminal() {
             true => io::stdin().as_fd().try_clone_to_owned()?.into(),
             false => File::open("/dev/tty")?,
@@ -134,7 +137,8 @@ impl RawTerminal {
         raw.input_modes -= InputModes::ICRNL | InputModes::IXON;
         raw.special_codes[SpecialCodeIndex::VMIN] = 1;
         raw.special_codes[SpecialCodeIndex::VTIME] = 0;
-        // What was typed ahead stays: without its beginning, the rest of a paste would pass for the answer.
+        // Keep input that was typed ahead. Otherwise the tail of a paste could be mistaken for the
+        // whole secret.
         tcsetattr(&input, OptionalActions::Now, &raw)?;
         let has_bracketed_paste = std::env::var("TERM").is_ok_and(|it| it != "dumb");
         let terminal = Self { input, original_settings, has_bracketed_paste };
@@ -175,7 +179,7 @@ impl Drop for RawTerminal {
     }
 }
 
-/// Asks at the terminal, which does not show the answer. The answer has no line break at its end.
+/// Prompts on the terminal without echo. The result has no trailing newline.
 pub fn prompt_secret(question: &str) -> Result<String, CommandError> {
     if !io::stderr().is_terminal() {
         return Err(CommandError::refused(

@@ -1,4 +1,4 @@
-//! Signals by which a person ends a command.
+//! Detects that a command should stop: by a signal, or because nobody reads its output.
 
 use std::future::{pending, ready};
 use std::time::Duration;
@@ -10,11 +10,11 @@ use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::sleep;
 
-/// Interval at which the readers of the output are looked for.
+/// Interval at which [`output_closed`] checks the output.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Ctrl-C, SIGTERM and SIGHUP, which ends a lost SSH session. From its creation on, no signal is missed, even if nobody
-/// waits for it at the moment.
+/// Catches Ctrl-C, SIGTERM, and SIGHUP from a lost ssh session. No signal is missed after its
+/// creation, even while nothing awaits it.
 #[derive(Debug)]
 pub struct Signals {
     interrupt: unix::Signal,
@@ -24,7 +24,6 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Starts to catch the signals.
     pub fn catch() -> Result<Self, CommandError> {
         let catch = |kind| signal(kind).map_err(CommandError::error);
         let hangup = (!ignores_hangup()).then(|| catch(SignalKind::hangup())).transpose()?;
@@ -49,7 +48,7 @@ impl Signals {
         }
     }
 
-    /// Returns whether a signal has arrived that nobody has waited for.
+    /// Returns whether a signal is pending, and consumes it.
     pub async fn has_arrived(&mut self) -> bool {
         tokio::select! {
             biased;
@@ -59,7 +58,7 @@ impl Signals {
     }
 }
 
-/// Calls `cleanup` before SIGHUP ends this process.
+/// Runs `cleanup` before SIGHUP ends this process.
 pub fn before_hangup(cleanup: fn()) -> Result<(), CommandError> {
     if !ignores_hangup() {
         let mut hangup = signal(SignalKind::hangup()).map_err(CommandError::error)?;
@@ -72,7 +71,7 @@ pub fn before_hangup(cleanup: fn()) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Waits until neither the output nor the errors of this process have a reader.
+/// Waits until both standard output and standard error have lost their reader.
 pub async fn output_closed() {
     loop {
         sleep(POLL_INTERVAL).await;

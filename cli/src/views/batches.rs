@@ -1,4 +1,5 @@
-//! Turns of a rollout, for a log that people read: servers that arrive together share one line, with the count and the time left.
+//! Summarizes a rollout for a plain-text log. Servers that are updated together share one line,
+//! with the count and the time left.
 
 use std::collections::BTreeSet;
 
@@ -6,19 +7,19 @@ use baton_api::view::{RolloutNode, RolloutState, RolloutView, format_duration, l
 use baton_base::collect::CollectTree as _;
 use baton_rollout::cluster::blue_green::SwitchStep;
 
-/// Lines about turns in one pass over a large group.
+/// Approximate maximum number of lines for one pass over a large group.
 const LINES_MAX: usize = 10;
 
-/// Arrivals that were printed.
+/// Tracks which servers are already reported as updated.
 #[derive(Default)]
 pub struct BatchReporter {
-    /// Words for the present pass over the servers, such as "in service on v2".
+    /// Text for the current pass over the servers, such as "in service on v2".
     goal: String,
     printed: BTreeSet<String>,
 }
 
 impl BatchReporter {
-    /// Returns the line for the servers that have arrived, once a turn is complete.
+    /// Returns a line for the newly updated servers, once they make up a full batch.
     pub fn line(&mut self, view: &RolloutView) -> Option<String> {
         let target = if view.back { view.previous.as_ref()? } else { &view.version };
         let goal = format!(
@@ -35,11 +36,13 @@ impl BatchReporter {
         };
         let arrived = Vec::from_iter(view.nodes.iter().filter(has_arrived));
         if std::mem::replace(&mut self.goal, goal.clone()) != goal {
-            // On the way back, those have never left.
+            // In a rollback, servers that already run the old version never left it, and are not
+            // reported.
             self.printed =
                 arrived.iter().filter(|_| view.back).map(|node| node.name.clone()).collect_set();
         }
-        // The log only says that a server was ready once. Without a condition, the leader has not answered.
+        // The log only records that a server was ready once. A missing condition means that the
+        // leader has not responded.
         let is_ready = |node: &RolloutNode| {
             node.ready_in.is_some() || node.condition.is_none() || view.switch.is_some()
         };

@@ -1,10 +1,10 @@
-//! States of a mesh, for the tests of several commands.
+//! Sample states of a mesh, shared by the tests of several commands.
 
 use baton_api::view::{MeshStatus, Overview};
 use baton_node::monitor::rules::WithNotices as _;
 use serde_json::{Value, json};
 
-/// Returns an overview with the notices that follow from this status.
+/// Returns an overview with the hints that follow from this status.
 pub fn overview(status: Value, servers: Value) -> Overview {
     let status = serde_json::from_value::<MeshStatus>(status).unwrap().with_notices();
     Overview {
@@ -15,7 +15,7 @@ pub fn overview(status: Value, servers: Value) -> Overview {
     }
 }
 
-/// Returns two servers without a witness, one of which is down.
+/// Returns a mesh of two servers and no witness. One server is down.
 pub fn two_servers() -> Overview {
     let status = json!({
         "mesh": "acme", "id": "x", "node": "web1", "members": 2, "connected": 2, "leader": "web1",

@@ -1,4 +1,4 @@
-//! Table of the groups, with their policies.
+//! Formats groups for the terminal: their table, policies, settings and certificates.
 
 use std::time::Duration;
 
@@ -13,7 +13,6 @@ use super::format_commit;
 use crate::terminal::output::single_line;
 use crate::terminal::output::{joined_or_dash, or_dash, table};
 
-/// Formats the groups as a table.
 pub fn groups_table(groups: &[GroupView]) -> String {
     let row = |group: &GroupView| {
         let limit = match &group.limit {
@@ -51,7 +50,7 @@ pub fn groups_table(groups: &[GroupView]) -> String {
     table(&head, &rows) + &groups.iter().map(policy_lines).collect::<String>()
 }
 
-/// Names the settings of a group that are not in its document.
+/// Lists the settings of a group that are not in its document.
 pub fn settings_lines(settings: &SettingsView) -> String {
     let vars = Vec::from_iter(settings.vars.iter().map(|(name, value)| format!("{name}={value}")));
     let parts =
@@ -64,7 +63,7 @@ pub fn settings_lines(settings: &SettingsView) -> String {
         .collect()
 }
 
-/// Returns a line for each certificate that a balancer has or lacks.
+/// Returns a line for each certificate that a balancer has or is missing.
 pub fn certificate_lines(certificates: &[CertificateView]) -> String {
     let line =
         |CertificateView { balancer, domain, valid_until, problem, .. }: &CertificateView| match (
@@ -83,7 +82,8 @@ pub fn certificate_lines(certificates: &[CertificateView]) -> String {
     certificates.iter().map(line).collect()
 }
 
-/// Describes the values that come from the servers, and the settings of the group that have no effect.
+/// Describes the values that come from the servers' own `node.toml`, and the group's settings that
+/// have no effect.
 pub fn effects_lines(effects: &SettingsEffects) -> String {
     let local =
         effects.own_values.iter().map(|value| format!("\nfrom node.toml {}", single_line(value)));
@@ -160,10 +160,10 @@ fn or_unknown(number: Option<usize>) -> String {
     number.map_or_else(|| "?".to_owned(), |it| it.to_string())
 }
 
-/// Names the group's version, and the others that some members run.
+/// Formats the group's version, followed by other versions that some members run.
 fn versions(group: &GroupView) -> String {
     let mut versions = or_dash(group.version.as_ref());
-    // The version of a branch's release begins with the commit.
+    // The version of a release from a branch already starts with the commit.
     let commit = group.origin.as_ref().map(format_commit);
     if let Some(commit) = commit.filter(|commit| !versions.starts_with(commit.as_str())) {
         versions.push_str(&format!(" ({commit})"));

@@ -1,10 +1,11 @@
-//! Data of users on a server that is taken out of the mesh.
+//! Warns about user data that is left on a server when it is removed from the mesh.
 
 use baton_api::view::ServerData;
 
 use crate::terminal::output::printable;
 
-/// Returns the lines that name the data, after a line break. Returns `None` if the server has said that it has none.
+/// Returns the warning, which starts with a newline. Returns `None` if the server has reported that
+/// it holds no user data.
 pub fn warning(server: &str, ServerData { has_answered, places }: &ServerData) -> Option<String> {
     if !has_answered && places.is_empty() {
         return Some(format!(

@@ -1,4 +1,5 @@
-//! Warning that a deployment would take a colleague's work out of service.
+//! Warns if a deployment would undo a colleague's work, because the checkout lacks the commit that
+//! is in service.
 
 use std::path::Path;
 
@@ -7,7 +8,8 @@ use baton_source::git;
 
 use crate::terminal::output::eprint_line;
 
-/// Warns if the commit in service is not in the history of the checkout in `directory`. `past` are the group's rollouts, the latest first.
+/// Warns if the commit in service is not in the history of the checkout in `directory`. `past`
+/// holds the group's rollouts, newest first.
 pub fn warn(directory: &Path, past: &[PastRolloutView]) {
     let mut done = past.iter().filter(|it| it.phase == Some(RolloutState::Done)).peekable();
     let Some(commit) = done
@@ -17,7 +19,8 @@ pub fn warn(directory: &Path, past: &[PastRolloutView]) {
     else {
         return;
     };
-    // Restarts and new variables have come after the deployment.
+    // Find the rollout that deployed the commit. Later ones with the same commit were restarts or
+    // changes of variables.
     let Some(live) = done.take_while(|it| it.commit.as_ref() == Some(commit)).last() else {
         return;
     };

@@ -15,7 +15,7 @@ use baton_release::origin::{Origin, short_commit};
 
 use crate::terminal::output::{or_dash, table};
 
-/// Formats past rollouts as a table, with or without their groups.
+/// Formats past rollouts as a table, with or without the group column.
 pub fn rollouts_table(past: &[PastRolloutView], with_groups: bool) -> String {
     let row = |rollout: &PastRolloutView| {
         let cells = [
@@ -34,7 +34,6 @@ pub fn rollouts_table(past: &[PastRolloutView], with_groups: bool) -> String {
     table(&head, &past.iter().map(row).collect::<Vec<_>>())
 }
 
-/// Formats entries of the audit log as a table.
 pub fn audit_table(entries: &[AuditView]) -> String {
     let row = |entry: &AuditView| {
         let refused = entry.refused.as_ref().map(|reason| format!(" (refused: {reason})"));
@@ -51,7 +50,7 @@ pub fn audit_table(entries: &[AuditView]) -> String {
     table(&["ENTRY", "TIME", "NODE", "PERSON", "KEY", "WHAT"], &rows)
 }
 
-/// Returns the first digits of a commit's id, with a plus sign if files had changed since.
+/// Returns the short commit id, with a plus sign if the checkout had uncommitted changes.
 pub fn format_commit(origin: &Origin) -> String {
     format!("{}{}", origin.short_commit(), if origin.is_modified { "+" } else { "" })
 }

@@ -1,4 +1,4 @@
-//! Progress of a rollout, told while a command waits for the end.
+//! Prints the progress of a rollout while a command waits for it to finish.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -27,33 +27,36 @@ use crate::views::batches::BatchReporter;
 use crate::views::causes::DelayCauses;
 use crate::views::format_gate;
 
-/// Pause between two lines about the traffic.
+/// Minimum interval between two lines about traffic.
 const TRAFFIC_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Time without news after which a log hears what the rollout waits for. An ordinary turn takes less.
+/// After this long without output, a plain-text log gets a line that says what the rollout waits
+/// for. Updating one batch of servers usually takes less.
 const IDLE_REPORT_DELAY: Duration = Duration::from_secs(30);
 
-/// Reports the progress of a rollout: as a bar on a terminal, as a line for each turn elsewhere, or as one JSON object per event.
+/// Prints the progress of a rollout: as a bar on a terminal, as a line for each batch of servers
+/// elsewhere, or as one JSON object per event.
 pub struct RolloutPrinter {
     format: OutputFormat,
     bar: Option<ProgressBar>,
     last: Option<RolloutView>,
-    /// Nodes already reported as staged. The last view is not enough, as the leader's knowledge comes and goes.
+    /// Nodes already reported as staged. Comparing with the last view is not enough, because the
+    /// leader sometimes lacks this information.
     staged: BTreeSet<String>,
-    /// Number of connections that was reported last as left open, by node.
+    /// Last reported number of connections left open, by node.
     left_open: BTreeMap<String, u32>,
-    /// Results of gates that were reported last, by gate and server.
+    /// Last reported gate results, by gate and server.
     gates: BTreeMap<(String, String), GateState>,
     traffic_printed_at: Instant,
-    /// Notes on users' files that were reported, and warnings of visits.
+    /// Notes about user files and warnings from visits that are already printed.
     notes: BTreeSet<String>,
     causes: DelayCauses,
     batches: BatchReporter,
     has_printed_drain_wait: bool,
-    /// Time of the last line with news.
+    /// When a line last reported something new.
     last_output_at: Instant,
     progress_timer: ProgressTimer,
-    /// Time at which the reason for a wait of the error guard was reported last.
+    /// When the reason why the error guard waits was last printed.
     suspicion_printed_at: Option<Instant>,
 }
 
@@ -108,7 +111,7 @@ impl RolloutPrinter {
             .iter()
             .flat_map(|node| node.notes.iter().map(move |note| (node, first_line(note))))
         {
-            // The first server with a note is named at once, and the others together in the end.
+            // The first server with a note is printed at once, and the others together at the end.
             let is_due = self.format == OutputFormat::Json
                 || view.over
                 || view.phase == RolloutState::Paused
@@ -123,7 +126,8 @@ impl RolloutPrinter {
             .collect()
     }
 
-    /// Returns the warnings of visits, each for the first server that has it, and what holds up the servers.
+    /// Returns new warnings from visits, each only for the first server that has it, and the
+    /// reasons why servers are delayed.
     fn new_warnings(&mut self, view: &RolloutView) -> Vec<String> {
         let mut lines = Vec::new();
         for node in &view.nodes {
@@ -139,7 +143,7 @@ impl RolloutPrinter {
             format!("warning: the balancer on {balancer} cannot be read, and the rollback goes on without it. If it still gets requests, some may fail")
         });
         lines.extend(unread.filter(|it| self.notes.insert(it.clone())));
-        // While a server is on its way, the rollout does not wait for the guard.
+        // While a server holds a permit, the rollout is not waiting for the error guard.
         let is_due = view.permits == 0
             && self.suspicion_printed_at.is_none_or(|it| it.elapsed() >= TRAFFIC_INTERVAL * 2);
         if let Some(suspicion) = view.suspicion.as_ref().filter(|_| is_due) {
@@ -149,7 +153,8 @@ impl RolloutPrinter {
         lines
     }
 
-    /// Names the first server whose drain waits for connections. The others have the same users.
+    /// Reports the first server whose drain waits for connections. The others have the same
+    /// clients, so they are not reported.
     fn first_drain_wait(&mut self, view: &RolloutView) -> Option<String> {
         let line = view.nodes.iter().find_map(awaited_connections)?;
         (!std::mem::replace(&mut self.has_printed_drain_wait, true)).then_some(line)
@@ -165,7 +170,8 @@ impl RolloutPrinter {
         .collect()
     }
 
-    /// Returns a line for each gate that has another result than before. Without a result, the reason of the pause says why.
+    /// Returns a line for each gate whose result has changed. A gate without a result is explained
+    /// by the reason of the pause.
     fn new_gate_results(&mut self, view: &RolloutView) -> Vec<String> {
         let is_result = |gate_view: &&GateView| {
             matches!(gate_view.state, GateState::Passed | GateState::Failed)
@@ -266,7 +272,8 @@ fn headline(view: &RolloutView) -> String {
     format!("{}{stage}{left}{watch}{reason}{spread}{task}{gates} {}", view.phase, moving.join(", "))
 }
 
-/// Names the work that a rollout waits for. One that is held up has given its reason already.
+/// Describes the work that a rollout waits for. Returns `None` for a blocked or paused rollout,
+/// whose reason is already printed.
 fn pending_work(view: &RolloutView) -> Option<String> {
     let task = view.tasks.iter().find_map(|candidate| {
         Some(format!("task {} on {}", candidate.name, candidate.node.as_ref()?))
@@ -287,7 +294,7 @@ fn pending_work(view: &RolloutView) -> Option<String> {
     is_running.then(|| step.unwrap_or_else(|| "waiting for the servers".to_owned()))
 }
 
-/// Describes the traffic of each version in one line, if there is anything to tell.
+/// Describes the traffic of each version in one line, if there were any requests or restarts.
 pub fn traffic(view: &RolloutView) -> Option<String> {
     let versions = &view.traffic.as_ref()?.versions;
     let is_news = versions.iter().any(|version| {
@@ -310,8 +317,8 @@ fn format_node(node: &RolloutNode) -> String {
     }
 }
 
-/// Returns one line for each fact about the current state. The caller skips those that it has already printed.
-/// [`final_report`] prints a service's last lines at the end.
+/// Returns one line for each fact about the current state. The caller skips those that it has
+/// already printed. A service's last output is left to [`final_report`].
 fn rollout_events(view: &RolloutView) -> Vec<String> {
     let mut events = Vec::new();
     let reason =
@@ -325,7 +332,7 @@ fn rollout_events(view: &RolloutView) -> Vec<String> {
     if let Some(names) = view.settings.as_ref().filter(|_| !view.over) {
         events.push(format!("rollout {} changes {names}", view.id));
     }
-    // The end and a pause are told by `final_report`, after the last server.
+    // `final_report` reports the end or a pause, after the last server.
     if !view.over && view.phase != RolloutState::Paused {
         events.push(format!("rollout {} {phase}{stage}{}", view.id, reason.unwrap_or_default()));
     }
@@ -355,7 +362,7 @@ fn rollout_events(view: &RolloutView) -> Vec<String> {
     events
 }
 
-/// Returns a line for each cause, with all servers that have it.
+/// Returns a line for each cause of failure, with all servers that have it.
 fn failures(view: &RolloutView) -> Vec<String> {
     let mut servers = BTreeMap::<_, Vec<_>>::new();
     for node in &view.nodes {
@@ -379,7 +386,7 @@ fn awaited_connections(node: &RolloutNode) -> Option<String> {
     Some(format!("{} is {step}", node.name))
 }
 
-/// Returns the facts of the rollout, and those of each server, for programs.
+/// Returns the events of the rollout and of each server, for JSON output.
 fn json_events(view: &RolloutView) -> Vec<String> {
     let mut events = rollout_events(view);
     let target = if view.back || view.phase == RolloutState::RollingBack {
@@ -387,7 +394,7 @@ fn json_events(view: &RolloutView) -> Vec<String> {
     } else {
         Some(&view.version)
     };
-    // A server that is back comes before the next permit. Otherwise it would look as if both were down.
+    // Report a server that is back before the next permit. Otherwise both would seem to be down.
     let (holders, others): (Vec<_>, Vec<_>) =
         view.nodes.iter().partition(|node| node.permit.is_some());
     for node in others.into_iter().chain(holders) {
@@ -403,7 +410,8 @@ fn json_events(view: &RolloutView) -> Vec<String> {
             && target.is_some()
             && view.switch != Some(SwitchStep::Overlapping)
         {
-            // The log only says that the server was ready once. Without a condition, the leader has not answered.
+            // The log only records that the server was ready once. A missing condition means that
+            // the leader has not responded.
             let is_ready = node.ready_in.is_some()
                 || node.condition.is_none()
                 || !node.instances.is_empty() && view.switch.is_some();
@@ -470,7 +478,8 @@ fn result(view: &RolloutView) -> String {
     }
 }
 
-/// Warns of a rollout that users will not see. The wait reports a daemon that does not answer.
+/// Warns that visitors will not see the release, because the group is in maintenance. Errors are
+/// ignored: the wait reports a daemon that does not respond.
 async fn warn_if_in_maintenance(context: &ClientContext, group: &GroupName) {
     let Ok(groups) = context.client.groups().await else { return };
     if groups.iter().any(|view| view.name == group.as_str() && view.maintenance().is_some()) {
@@ -480,7 +489,8 @@ async fn warn_if_in_maintenance(context: &ClientContext, group: &GroupName) {
     }
 }
 
-/// Waits for the end of a rollout that this command has started, or says how to wait for it later.
+/// Waits for a rollout that this command has started. With `no_wait`, prints how to wait for it
+/// later.
 pub async fn follow(
     context: &ClientContext,
     format: OutputFormat,

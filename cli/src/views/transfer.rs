@@ -1,4 +1,4 @@
-//! Progress of a release on its way to this server: share, rate, peers and time left.
+//! Fetches a release to this server, and shows the progress: bytes, rate, peers and time left.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -14,18 +14,18 @@ use crate::options::global::GlobalOptions;
 use crate::terminal::output::{OutputFormat, eprint_line};
 use crate::terminal::progress::bar;
 
-/// Pause between two looks at a transfer.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time over which the rate and the peers are counted. Without a terminal, also the pause between two lines.
+/// Window over which the rate and the peers are measured. Without a terminal, it is also the
+/// interval between lines.
 const WINDOW: Duration = Duration::from_secs(3);
 
-/// View of one transfer.
+/// Shows the progress of one transfer, as a bar or as lines.
 pub struct TransferDisplay {
     bar: Option<ProgressBar>,
-    /// Time of the next line; `None` if there are no lines.
+    /// `None` if no lines are printed: there is a bar, or the output is JSON.
     next_line_at: Option<Instant>,
-    /// Looks of the last [`WINDOW`], the oldest first.
+    /// Samples from the last [`WINDOW`], oldest first.
     samples: VecDeque<(Instant, ReleaseTransferView)>,
     idle: Duration,
 }
@@ -60,7 +60,8 @@ impl TransferDisplay {
         }
     }
 
-    /// Returns the time that the server has waited for others since bytes last arrived.
+    /// Returns how long the server has waited for peers since bytes last arrived. Time spent on the
+    /// disk does not count.
     pub fn idle(&self) -> Duration {
         self.idle
     }
@@ -72,7 +73,7 @@ impl Drop for TransferDisplay {
     }
 }
 
-/// Describes a transfer by what has changed in the time that has `elapsed`.
+/// Describes a transfer from two samples that are `elapsed` apart.
 fn describe(before: &ReleaseTransferView, now: &ReleaseTransferView, elapsed: Duration) -> String {
     let share = format!("{} of {}", format_bytes(now.bytes_have), format_bytes(now.bytes_total));
     let new = now.bytes_received.saturating_sub(before.bytes_received);
@@ -94,10 +95,10 @@ fn describe(before: &ReleaseTransferView, now: &ReleaseTransferView, elapsed: Du
     format!("{share}, {}/s from {peers}, {left} left", format_bytes(rate as u64))
 }
 
-/// Pause between two requests for the release while it is being copied.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Asks for the release again and again, because the node removes a release that nobody asks for.
+/// Requests the release repeatedly while it is being copied, because the node removes a release
+/// that nobody requests.
 pub async fn keep_alive(globals: &GlobalOptions, request: &FetchRequest) -> Infallible {
     loop {
         tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;
@@ -105,7 +106,8 @@ pub async fn keep_alive(globals: &GlobalOptions, request: &FetchRequest) -> Infa
     }
 }
 
-/// Waits until the release is staged here. Returns its transfer and its directory.
+/// Waits until the release is staged on this server. Returns its transfer and its directory.
+/// `timeout` limits the time without progress.
 pub async fn fetch(
     globals: &GlobalOptions,
     request: &FetchRequest,

@@ -1,24 +1,24 @@
-//! Just enough HTTP/1.1. A library would hide the faults that are to be counted, such as a closed connection, by trying again.
+//! Minimal HTTP/1.1 client. An HTTP library would retry, and so hide the failures that this crate
+//! counts, such as a closed connection.
 
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::TcpStream;
 
 pub(crate) type Connection = BufReader<TcpStream>;
 
-/// Maximum size of an answer's body, or of one of its chunks.
+/// Maximum size of a response body, or of one of its chunks.
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Answer to a request.
 pub struct RawResponse {
-    /// Status code.
     pub status: u16,
-    /// Body, without the framing of chunks.
+    /// Decoded, without the chunk framing.
     pub body: Vec<u8>,
-    /// Whether the server closes the connection.
+    /// Whether the server sent `Connection: close`.
     pub closes_connection: bool,
 }
 
-/// Returns whether an idle connection is still open. Its end, or any byte on it, would be readable.
+/// Returns whether an idle connection is still open. A closed connection is readable (end of file),
+/// and so is one with stray bytes.
 pub(crate) fn is_open(stream: &TcpStream) -> bool {
     let peek = || {
         stream.set_nonblocking(true)?;
@@ -29,7 +29,8 @@ pub(crate) fn is_open(stream: &TcpStream) -> bool {
     peek().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }
 
-/// Returns whether a connection was closed before any part of an answer came.
+/// Returns whether the error means that the connection was closed before any byte of the response
+/// arrived.
 pub fn is_closed(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
@@ -39,10 +40,7 @@ fn invalid_data(message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message.to_owned())
 }
 
-/// Sends a request, and reads its answer.
-///
-/// # Errors
-/// There is no whole answer.
+/// Sends a request and reads its response. An incomplete response is an error.
 pub fn exchange(
     connection: &mut BufReader<impl Read + Write>,
     request: &[u8],

@@ -1,6 +1,8 @@
-//! A service as its users see it: a client that counts failed requests, and a prober that sees each moment of downtime.
+//! Simulates the visitors of a service: a load generator that counts failed requests, and a prober
+//! that detects downtime.
 //!
-//! The demo and the tests both judge baton with these. They know only addresses, and nothing of baton.
+//! The demo and the tests use both to check baton from outside. This crate knows only socket
+//! addresses, and nothing about baton.
 
 pub mod http;
 pub mod load;

@@ -1,5 +1,7 @@
-//! Open-loop client: requests begin on schedule, whether or not earlier ones were answered, so that a service that
-//! stalls is not asked less. The client keeps connections and sends bodies, as real clients do.
+//! Open-loop load generator: requests start on schedule, whether or not earlier ones have finished,
+//! so a stalled service gets the same load. Like a real client, it reuses connections and sends
+//! bodies.
+//!
 //! Only [`LoadGenerator::start_with_users`] lets requests wait for earlier ones.
 
 use std::io::{self, BufReader};
@@ -14,29 +16,25 @@ use std::time::{Duration, Instant};
 use crate::http::{Connection, RawResponse, exchange, is_closed, is_open};
 use crate::lock;
 
-/// Time limit for the answer to a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of requests in progress. Only a server that answers nobody reaches it; further requests fail.
+/// Further requests fail. Only a server that has stopped responding reaches this limit.
 const IN_FLIGHT_MAX: usize = 1_000;
 
-/// Maximum number of connections that are kept for later requests.
 const IDLE_CONNECTIONS_MAX: usize = 64;
 
-/// Maximum number of failures whose messages are kept.
 const FAILURE_MESSAGES_MAX: usize = 20;
 
-/// Stack size of a thread that handles one request.
 const REQUEST_STACK_BYTES: usize = 128 * 1024;
 
-/// Results of the requests.
 #[derive(Clone, Debug, Default)]
 pub struct LoadStats {
-    /// Number of requests that were answered or have failed.
+    /// Number of finished requests, including the failed ones.
     pub requests: u64,
-    /// Number of requests without a complete and correct answer.
+    /// Number of requests without a complete and correct response.
     pub failed: u64,
-    /// Number of requests that were sent again, because the server had closed their kept connection.
+    /// Number of requests that were sent again because the server had closed their keep-alive
+    /// connection.
     pub retried: u64,
     /// Messages of the first failures, each with its time since the client's start.
     pub failures: Vec<String>,
@@ -44,31 +42,31 @@ pub struct LoadStats {
     pub max_start_delay: Duration,
 }
 
-/// Request to a service.
 #[derive(Clone, Debug)]
 pub struct LoadRequest {
     /// Address of the service, or of its balancer.
     pub address: SocketAddr,
-    /// Path to ask for.
     pub path: String,
     /// Body of a POST; `None` for a GET.
     pub body: Option<Vec<u8>>,
-    /// Whether the connection is kept for later requests. All such requests must have the same address.
+    /// Whether to reuse the connection for later requests. All keep-alive requests must go to the
+    /// same address.
     pub keep_alive: bool,
-    /// Answer that counts as a success.
     pub expected: ExpectedResponse,
 }
 
-/// Answer that counts as a success.
+/// Response that counts as a success.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpectedResponse {
     /// Status 200.
     Ok,
     /// Status 200, with the body of the request.
     Echo,
-    /// Any status below 400. As a browser does, the client tries once more if the server has just closed a kept connection.
+    /// Any status below 400. Like a browser, the client retries once if the server has just closed
+    /// a keep-alive connection.
     Page,
-    /// Like `Page`, or this status, with which the page is known to refuse the request.
+    /// Like `Page`, but also accepts this status, with which the page is known to reject the
+    /// request.
     PageOr(u16),
 }
 
@@ -84,10 +82,7 @@ impl LoadRequest {
         }
     }
 
-    /// Sends the request once, and returns the status of the answer.
-    ///
-    /// # Errors
-    /// There is no whole answer.
+    /// Sends the request once and returns the response status.
     pub fn fetch_status(&self) -> io::Result<u16> {
         let stream = TcpStream::connect_timeout(&self.address, REQUEST_TIMEOUT)?;
         stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
@@ -127,9 +122,8 @@ struct Shared {
     started_at: Instant,
     make_request: Box<dyn Fn(u64) -> Result<LoadRequest, String> + Send + Sync>,
     stop: AtomicBool,
-    /// Threads that schedule or send requests.
+    /// Number of threads that schedule or send requests.
     active_threads: AtomicUsize,
-    /// Number of the next request.
     next_number: AtomicU64,
     requests: AtomicU64,
     retried: AtomicU64,
@@ -139,7 +133,8 @@ struct Shared {
 }
 
 impl LoadGenerator {
-    /// Starts to send `per_second` requests per second. `request` returns the request with a number, or why that one fails at once.
+    /// Starts to send `per_second` requests per second. `request` builds the request for a sequence
+    /// number; an error counts as a failed request.
     pub fn start(
         per_second: u32,
         request: impl Fn(u64) -> Result<LoadRequest, String> + Send + Sync + 'static,
@@ -150,14 +145,16 @@ impl LoadGenerator {
         Self(shared)
     }
 
-    /// Like [`LoadGenerator::start`], with at most `users` requests in progress. Further ones begin late, and the client catches up afterwards.
+    /// Like [`LoadGenerator::start`], with at most `users` requests in progress. Further ones begin
+    /// late, and the client catches up afterwards.
     pub fn start_with_users(
         users: usize,
         per_second: u32,
         request: impl Fn(u64) -> Result<LoadRequest, String> + Send + Sync + 'static,
     ) -> Self {
         let shared = Shared::new(users, request);
-        // Each user has a thread. On a busy machine, a single thread that starts all requests gets too few turns.
+        // Each user has a thread. On a busy machine, a single thread that starts all requests would
+        // get too little CPU time.
         for _ in 0..users {
             let thread_shared = Arc::clone(&shared);
             std::thread::spawn(move || {
@@ -170,12 +167,11 @@ impl LoadGenerator {
         Self(shared)
     }
 
-    /// Returns how many requests have ended so far.
+    /// Returns how many requests have finished so far.
     pub fn requests(&self) -> u64 {
         self.0.requests.load(Relaxed)
     }
 
-    /// Returns the results so far.
     pub fn stats(&self) -> LoadStats {
         let (failed, failures) = lock(&self.0.failures).clone();
         let (repeated, latest) = (self.0.retried.load(Relaxed), *lock(&self.0.max_start_delay));
@@ -204,7 +200,7 @@ impl Drop for LoadGenerator {
     }
 }
 
-/// Starts each request at its time, in a thread of its own.
+/// Starts each request on schedule, each in its own thread.
 fn schedule(shared: &Arc<Shared>, per_second: u32) {
     while let Some(number) = shared.await_next(per_second) {
         if let Err(reason) = spawn_request(shared, number) {
@@ -246,7 +242,8 @@ impl Shared {
         })
     }
 
-    /// Waits until the next request is due, and returns its number; `None` once the client has stopped.
+    /// Waits until the next request is due, and returns its number; `None` once the client has
+    /// stopped.
     fn await_next(&self, per_second: u32) -> Option<u64> {
         if self.stop.load(Relaxed) {
             return None;
@@ -294,8 +291,9 @@ impl Shared {
             None => self.connect(request.address)?,
         };
         let mut response = exchange(&mut connection, &request.to_bytes());
-        // A server may close an idle connection at the moment at which a request is sent, and HAProxy does so at each reload
-        // (configuration manual, "idle-close-on-response"). Browsers then use a new connection.
+        // A server may close an idle connection at the moment at which a request is sent, and
+        // HAProxy does so at each reload (configuration manual, "idle-close-on-response"). Browsers
+        // then use a new connection.
         let is_browser =
             matches!(request.expected, ExpectedResponse::Page | ExpectedResponse::PageOr(_));
         if is_kept && is_browser && response.as_ref().is_err_and(is_closed) {
@@ -316,7 +314,7 @@ impl Shared {
         request.check(&response)
     }
 
-    /// Takes a kept connection that the server has not closed. Servers may close idle connections at any time.
+    /// Takes an idle connection that is still open. Servers may close idle connections at any time.
     fn take_idle_connection(&self) -> Option<Connection> {
         let mut kept = lock(&self.idle_connections);
         std::iter::from_fn(|| kept.pop()).find(|connection| is_open(connection.get_ref()))

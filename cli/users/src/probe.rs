@@ -1,5 +1,5 @@
-//! Judges readiness from outside: probes each address every 10 ms, over a new connection. Anything but a 200 within a time limit
-//! counts as down.
+//! Checks readiness from outside: probes each address every 10 ms over a new connection. Anything
+//! but a timely 200 counts as down.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -8,17 +8,15 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Interval between two probes of an address, far shorter than the shortest restart.
+/// Far shorter than the shortest restart, so that no downtime falls between two probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Longest wait that counts toward a time limit. A wait that took longer shows that the prober itself had no processor, which
-/// says nothing about the service.
+/// One read counts at most this much toward the timeout. If it takes longer, the prober itself was
+/// starved of CPU, which says nothing about the service.
 const READ_SLICE: Duration = Duration::from_millis(50);
 
-/// Returns the body of a 200 from `path`.
-///
-/// # Errors
-/// Any other answer, or none that is complete `timeout` this time, in words.
+/// Requests `path` and returns the body of a 200 response. Any other status, or no complete
+/// response in time, is an error.
 pub fn fetch_body(address: SocketAddr, path: &str, timeout: Duration) -> Result<String, String> {
     let failed = |error: std::io::Error| error.to_string();
     let mut stream = TcpStream::connect_timeout(&address, timeout).map_err(failed)?;
@@ -56,14 +54,12 @@ fn parse_body(response: &str) -> Result<String, String> {
     }
 }
 
-/// Result of one probe.
 #[derive(Debug)]
 pub struct ProbeSample {
-    /// Index of the address.
+    /// Index into the probed addresses.
     pub index: usize,
-    /// Start of the probe.
     pub started_at: Instant,
-    /// Body of the answer, or why the service is not ready.
+    /// Response body, or the reason why the service is not ready.
     pub result: Result<String, String>,
 }
 
@@ -74,7 +70,8 @@ pub struct ReadinessProber {
 }
 
 impl ReadinessProber {
-    /// Starts to probe, with this time for each answer. Each thread tells its results to its own copy of `report`.
+    /// Starts probing, with a timeout for each response. Each thread passes its results to its own
+    /// clone of the callback.
     pub fn start(
         addresses: &[SocketAddr],
         timeout: Duration,

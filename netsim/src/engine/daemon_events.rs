@@ -1,4 +1,5 @@
-//! Events that concern a single daemon and change little else, however the daemon reacts.
+//! Events that concern a single daemon. Turning one into an input of the daemon changes little
+//! else, so large meshes can handle them in parallel.
 
 use core::time::Duration;
 
@@ -19,45 +20,91 @@ use crate::network::bulk::Transfer;
 use crate::network::link::ConnId;
 use crate::run::mesh::{group, site};
 
-/// News for a daemon, which is ignored after the run of the daemon that `daemon_run` names.
+/// Event for a single daemon. `daemon_run` identifies one start of the daemon: the event is ignored
+/// if the daemon has crashed or restarted since.
 #[derive(Clone, Debug)]
 pub(crate) enum DaemonEvent {
-    /// The daemon has found no other one with its key.
-    NoTwin { daemon_run: u64 },
-    /// The server has done with the group that it has left.
-    Cleared { daemon_run: u64 },
-    /// The workers that an order forbids have stopped.
-    WorkersLimited { daemon_run: u64, order: WorkerLimits },
-    /// The daemon's timeout is due.
-    Wake { daemon_run: u64 },
+    /// The search for a twin, which is another daemon with the same key, has found none.
+    NoTwin {
+        daemon_run: u64,
+    },
+    /// The server has finished cleaning up after the group that it has left.
+    Cleared {
+        daemon_run: u64,
+    },
+    /// The workers that `order` does not allow have stopped.
+    WorkersLimited {
+        daemon_run: u64,
+        order: WorkerLimits,
+    },
+    Wake {
+        daemon_run: u64,
+    },
     /// The daemon gets the time of its wall clock.
-    Clock { daemon_run: u64 },
+    Clock {
+        daemon_run: u64,
+    },
     /// The next frame in one direction of a connection is due.
-    Deliver { conn: ConnId, from: Host },
+    Deliver {
+        conn: ConnId,
+        from: Host,
+    },
     /// The oldest pending batch is synced.
-    Synced { daemon_run: u64 },
-    /// A batch is reported as synced although it is not: a deliberate mistake.
-    FalselySynced { daemon_run: u64, token: WriteToken },
+    Synced {
+        daemon_run: u64,
+    },
+    /// A batch is reported as synced although it is not. Only mutants cause this.
+    FalselySynced {
+        daemon_run: u64,
+        token: WriteToken,
+    },
     /// The store reports an event.
-    Store { daemon_run: u64, event: Box<StoreEvent> },
+    Store {
+        daemon_run: u64,
+        event: Box<StoreEvent>,
+    },
     /// A chunk was sent completely.
-    Uploaded { to: Host, transfer: Transfer },
-    /// A chunk could not be sent.
-    UploadFailed { to: NodeId, object: ObjectId, index: u32 },
-    /// A chunk has arrived.
-    ChunkArrived { from: Host, transfer: Transfer },
-    /// The disk has taken a chunk that has arrived.
-    ChunkWritten { daemon_run: u64, from: NodeId, object: ObjectId, index: u32 },
+    Uploaded {
+        to: Host,
+        transfer: Transfer,
+    },
+    UploadFailed {
+        to: NodeId,
+        object: ObjectId,
+        index: u32,
+    },
+    ChunkArrived {
+        from: Host,
+        transfer: Transfer,
+    },
+    /// A received chunk has been written to disk.
+    ChunkWritten {
+        daemon_run: u64,
+        from: NodeId,
+        object: ObjectId,
+        index: u32,
+    },
     /// The runtime reports an event of the service.
-    Service { daemon_run: u64, slot: Slot, event: ServiceEvent },
+    Service {
+        daemon_run: u64,
+        slot: Slot,
+        event: ServiceEvent,
+    },
     /// The visit of the real site has ended.
-    SiteVisited { daemon_run: u64, visit: Box<SiteVisitResult> },
+    SiteVisited {
+        daemon_run: u64,
+        visit: Box<SiteVisitResult>,
+    },
     /// The runtime reports an event of the site.
-    Site { daemon_run: u64, event: ServiceEvent },
+    Site {
+        daemon_run: u64,
+        event: ServiceEvent,
+    },
 }
 
 impl World {
-    /// Returns the input for the daemon of `host`, unless the daemon is dead or the news outdated.
+    /// Converts an event into an input for the daemon of `host`. Returns `None` if the daemon is
+    /// dead or the event is outdated.
     pub(crate) fn daemon_input(&mut self, host: Host, news: DaemonEvent) -> Option<Input> {
         match news {
             DaemonEvent::Wake { daemon_run } => {
@@ -85,7 +132,8 @@ impl World {
             DaemonEvent::SiteVisited { daemon_run, visit } => {
                 self.is_current_run(host, daemon_run).then(|| Input::SiteVisited(group(), *visit))
             }
-            // The service stays as it is, like an adopted unit. Without the group, the daemon starts anew.
+            // The service stays as it is, like an adopted unit. Without the group, the daemon
+            // starts anew.
             DaemonEvent::Cleared { daemon_run } => {
                 self.is_current_run(host, daemon_run).then(|| {
                     Input::Cleared(
@@ -118,7 +166,7 @@ impl World {
         self.hosts[host].daemon_run == daemon_run
     }
 
-    /// Returns whether the daemon of `host` is to be woken now.
+    /// Returns whether the wake-up of the daemon of `host` is due now, and clears it if so.
     fn take_wake_up(&mut self, host: Host, daemon_run: u64) -> bool {
         let machine = &mut self.hosts[host];
         let woken = machine.daemon_run == daemon_run && machine.wake_at == Some(self.now);

@@ -16,76 +16,152 @@ use crate::host::disk::Disk;
 use crate::host::gates::MeasurementInProgress;
 use crate::network::link::ConnId;
 
-/// Number of a host. Host 0 founds the mesh.
+/// Index of a host. Host 0 founds the mesh.
 pub(crate) type Host = usize;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
-    /// A slow seed has read all of a release.
-    ReleaseRead { host: Host, release: ReleaseId },
-    /// A single daemon gets news.
+    /// A seed server that reads slowly has finished reading a release.
+    ReleaseRead {
+        host: Host,
+        release: ReleaseId,
+    },
     Daemon(Host, DaemonEvent),
     /// A dial succeeds or fails.
-    DialFinished { host: Host, daemon_run: u64, address: NodeAddress },
+    DialFinished {
+        host: Host,
+        daemon_run: u64,
+        address: NodeAddress,
+    },
     /// A connection breaks for both peers.
-    Cut { conn: ConnId },
-    /// A connection is closed if it is still blocked.
-    KeepAlive { conn: ConnId },
-    /// A chunk may have been sent completely.
-    AdvanceTransfers { version: u64 },
-    /// Wrong bytes, sent for a chunk, reach their receiver.
-    Corrupt { conn: ConnId, from: Host, to: Host, object: ObjectId, index: u32 },
-    /// The process of a service takes a step. It survives its daemon.
-    Service { host: Host, process: u64, step: ProcessStep },
-    /// A hook ends that the daemon of a host has started.
-    HookEnded { host: Host, slot: Slot, daemon_run: u64, hook: TrafficHook },
+    Cut {
+        conn: ConnId,
+    },
+    /// A keep-alive expires, which closes the connection if it is still blocked.
+    KeepAlive {
+        conn: ConnId,
+    },
+    /// A chunk transfer may have finished. Ignored unless `version` is the current bandwidth
+    /// allocation.
+    AdvanceTransfers {
+        version: u64,
+    },
+    /// A corrupt chunk reaches its receiver.
+    Corrupt {
+        conn: ConnId,
+        from: Host,
+        to: Host,
+        object: ObjectId,
+        index: u32,
+    },
+    /// The process of a service changes its state. The process outlives its daemon.
+    Service {
+        host: Host,
+        process: u64,
+        step: ProcessStep,
+    },
+    /// A traffic hook finishes.
+    HookEnded {
+        host: Host,
+        slot: Slot,
+        daemon_run: u64,
+        hook: TrafficHook,
+    },
     /// A step of the drain ends on a host that shuts down.
-    ShutdownStep { host: Host, slot: Slot, daemon_run: u64, input: shutdown::Input },
-    /// A follower gets the answer to its request. The end of a pause or a build counts as a success.
-    Follower { host: Host, run: u64, answer: Box<Result<OperationResponse, OperationError>> },
+    ShutdownStep {
+        host: Host,
+        slot: Slot,
+        daemon_run: u64,
+        input: shutdown::Input,
+    },
+    /// A follower gets the response to its request. The end of a pause or a build arrives as a
+    /// successful response.
+    Follower {
+        host: Host,
+        run: u64,
+        answer: Box<Result<OperationResponse, OperationError>>,
+    },
     /// A task ends, unless its machine went down.
-    TaskEnds { host: Host, permit: PermitId },
-    /// The runtime has found out about a task for a daemon that has restarted.
-    TaskFound { host: Host, permit: PermitId },
+    TaskEnds {
+        host: Host,
+        permit: PermitId,
+    },
+    /// The runtime has looked up the state of a task for a daemon that has restarted.
+    TaskFound {
+        host: Host,
+        permit: PermitId,
+    },
     /// A run of the job ends, unless its machine went down.
-    JobEnds { host: Host, id: RunId },
-    /// The runtime has found out about a run for a daemon that has restarted.
-    JobFound { host: Host, id: RunId },
+    JobEnds {
+        host: Host,
+        id: RunId,
+    },
+    /// The runtime has looked up the state of a job run for a daemon that has restarted.
+    JobFound {
+        host: Host,
+        id: RunId,
+    },
     /// A measurement of a gate ends.
     Measured(Box<MeasurementInProgress>),
     /// The runtime probes the service.
-    Probe { host: Host, daemon_run: u64 },
-    /// A fault happens.
+    Probe {
+        host: Host,
+        daemon_run: u64,
+    },
     Fault(Box<Fault>),
     /// A host starts its daemon.
-    Restart { host: Host },
+    Restart {
+        host: Host,
+    },
     /// A host whose disk was lost returns as a new node.
-    RejoinAsNewNode { host: Host },
+    RejoinAsNewNode {
+        host: Host,
+    },
     /// The disk of a daemon is replaced by this older copy.
-    Restore { host: Host, disk: Box<Disk> },
-    /// A wall clock is corrected.
-    CorrectClock { host: Host, by_seconds: i64 },
+    Restore {
+        host: Host,
+        disk: Box<Disk>,
+    },
+    CorrectClock {
+        host: Host,
+        by_seconds: i64,
+    },
     /// A timed effect ends, unless it was extended meanwhile.
-    EffectEnds { host: Host, effect: TimedEffect },
+    EffectEnds {
+        host: Host,
+        effect: TimedEffect,
+    },
     /// A flapping service crashes again, `left` times in all.
-    Flap { host: Host, left: u32 },
-    /// A member sends old frames, as long as the lie with this number lasts.
-    Flood { host: Host, lie: u64 },
+    Flap {
+        host: Host,
+        left: u32,
+    },
+    /// A lying member sends its next burst of frames, unless the lie with this number has ended.
+    Flood {
+        host: Host,
+        lie: u64,
+    },
     /// A fault no longer blocks these directions. Other faults may still block them.
-    Heal { ways: Vec<(Host, Host)> },
-    /// A direction is blocked.
-    Clog { way: (Host, Host) },
-    /// An operator sends a request to a daemon, and repeats it until there is an answer.
-    Operate { host: Host, operation: Box<Operation>, tries: u32 },
-    /// The balancer advances by one tick.
+    Heal {
+        ways: Vec<(Host, Host)>,
+    },
+    /// One direction between two hosts becomes blocked.
+    Clog {
+        way: (Host, Host),
+    },
+    /// An operator sends a request to a daemon, and retries until there is a response.
+    Operate {
+        host: Host,
+        operation: Box<Operation>,
+        tries: u32,
+    },
     BalancerTick,
-    /// The scenario checks the progress of the run.
+    /// `DriverPoll` checks the progress of the run.
     DriverPoll,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProcessStep {
-    /// The process has started.
     Started,
     /// The probe succeeds from now on.
     Ready,

@@ -1,7 +1,9 @@
 //! Event loop with virtual time.
 //!
-//! * `world`: the loop, and everything that it acts on; `queue`: scheduled events; `event`: their kinds
-//! * `daemon_events`: events that concern a single daemon; `outputs`: effects of what a daemon asks for
+//! - `world`: the loop and the state of the simulation
+//! - `queue`, `event`: scheduled events
+//! - `daemon_events`: events that concern a single daemon
+//! - `outputs`: carries out the outputs of a daemon
 
 pub mod daemon_events;
 pub mod event;

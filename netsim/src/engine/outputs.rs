@@ -1,4 +1,4 @@
-//! Effects of what a daemon asks for: on the network, the disk, the releases and the service.
+//! Carries out the outputs of a daemon on the simulated network, disk, store and service.
 
 use core::time::Duration;
 
@@ -19,7 +19,6 @@ use crate::invariants::portions;
 use crate::run::mesh::site;
 
 impl World {
-    /// Carries out an output of the daemon of `host`.
     pub(crate) fn apply_output(&mut self, host: Host, output: Output) {
         let daemon_run = self.hosts[host].daemon_run;
         match output {
@@ -75,7 +74,7 @@ impl World {
             }
             Output::VisitSite(_, order) => self.visit_real_site(host, &order),
             Output::Measure(measurement) => self.start_measurement(host, measurement),
-            // No key runs on two hosts here.
+            // The simulator never runs one key on two hosts.
             Output::SearchTwin(_) => {
                 self.schedule_in(
                     Duration::from_secs(1),
@@ -162,7 +161,7 @@ impl World {
     }
 }
 
-/// Returns whether daemons believe data to be synced before it is: a deliberate mistake.
+/// Returns whether a mutant is active that reports data as synced before it is.
 pub(crate) fn confirms_early() -> bool {
     mutant::active(Mutant::SkippedSync) || mutant::active(Mutant::SendBeforePersist)
 }

@@ -1,5 +1,5 @@
-//! Queue of scheduled events, by time. Those at the same time happen in the order in which they were scheduled, unless
-//! they are grouped by host.
+//! Queue of scheduled events, ordered by time. Events at the same time keep the order in which they
+//! were scheduled, unless `tick` groups them by host.
 
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -9,17 +9,18 @@ use baton_base::time::Instant;
 
 use crate::engine::event::Event;
 
-/// Heap of times, with the events in a separate list, because they are large.
+/// The heap holds only times and indexes, because events are large.
 #[derive(Default)]
 pub(crate) struct EventQueue {
     heap: BinaryHeap<Reverse<(Instant, usize, u64, usize)>>,
     events: Vec<Option<Event>>,
     free: Vec<usize>,
     pushed: u64,
-    /// Interval to whose multiples all times are rounded up, if given. News at one time is then ordered by host, so
-    /// that a host's data is loaded into the processor's caches once.
+    /// If set, all times are rounded up to a multiple of this interval. Daemon events at the same
+    /// time are then ordered by host, so that each host's data is loaded into the CPU caches only
+    /// once.
     pub(crate) tick: Option<Duration>,
-    /// Time of the last event that was taken. No event happens before it.
+    /// Time of the last event that was removed. No later event happens before this time.
     last_popped_at: Instant,
 }
 

@@ -1,4 +1,5 @@
-//! Event loop and virtual time.
+//! `World` holds the state of the whole simulation. This file has its event loop and virtual time,
+//! and passes inputs to the daemons.
 
 use core::any::Any;
 use core::time::Duration;
@@ -38,7 +39,6 @@ use crate::run::mesh::{EPOCH, MeshFixture, TokenVoters, address};
 use crate::run::shape::MeshShape;
 use crate::run::source::SimulatedBranch;
 
-/// State of the whole simulation.
 pub(crate) struct World {
     pub(crate) now: Instant,
     pub(crate) rng: Rng,
@@ -57,24 +57,26 @@ pub(crate) struct World {
     pub(crate) conditions: ExternalConditions,
     pub(crate) source: SimulatedBranch,
     pub(crate) followers: BTreeMap<Host, FollowerProcess>,
-    /// Time until which the mesh's gates find no data.
+    /// Until this time, gates find no metrics.
     pub(crate) metrics_missing_until: Instant,
-    /// Time until which the site fails its probe on all hosts.
+    /// Until this time, the site of files fails its probe on all hosts.
     pub(crate) site_down_until: Instant,
     pub(crate) queue: EventQueue,
     pub(crate) bulk: BulkTransfers,
     pub(crate) shape: MeshShape,
     /// Nodes that never return.
     pub(crate) lost_nodes: BTreeMap<NodeId, NodeName>,
-    /// Releases of which a copy was lost or has rotted.
+    /// Releases of which a copy was lost or corrupted.
     pub(crate) damaged_releases: BTreeSet<ReleaseId>,
     pub(crate) tally: SimulationTally,
     /// Initial state of the log, if all hosts share one.
     pub(crate) state: Option<Arc<ReplicatedState>>,
     pub(crate) meter: TrafficMeter,
     pub(crate) timeline: Option<Timeline>,
-    /// Last note of any host. News of a rollout that several hosts report is recorded once.
+    /// Last diagnostic of any host, so that a rollout change that several hosts report is traced
+    /// only once.
     pub(crate) last_diagnostic: String,
+    /// Number of times that a daemon asked to be woken in the past.
     spins: u32,
 }
 
@@ -168,13 +170,13 @@ impl World {
         self.checker.now = at;
     }
 
-    /// Returns a random time up to `max`.
+    /// Returns a random duration up to `max`.
     pub(crate) fn random_up_to(&mut self, max: Duration) -> Duration {
         let micros = u64::try_from(max.as_micros()).unwrap_or(u64::MAX);
         Duration::from_micros(self.rng.below(micros.max(1)))
     }
 
-    /// Returns how long a step of a service takes, at least `least`.
+    /// Returns how long a step of a service takes: `least`, plus a part of `spread`.
     pub(crate) fn step_duration(&mut self, least: Duration, spread: Duration) -> Duration {
         let spread = spread / self.shape.speedup;
         least + if self.shape.has_uniform_timing { spread / 2 } else { self.random_up_to(spread) }
@@ -190,7 +192,7 @@ impl World {
         (0..self.hosts.len()).find(leads)
     }
 
-    /// Handles an event. The scenario handles `DriverPoll` itself.
+    /// Handles an event. The caller handles the polls of `DriverPoll` itself.
     pub(crate) fn handle_event(&mut self, event: Event) {
         let may_change_network =
             matches!(event, Event::Fault(_) | Event::Heal { .. } | Event::Clog { .. });
@@ -253,15 +255,15 @@ impl World {
         }
     }
 
-    /// Passes an input to a daemon, unless that has restarted since.
+    /// Passes an input to a daemon, unless the daemon has restarted since `daemon_run`.
     pub(crate) fn feed_if_current(&mut self, host: Host, daemon_run: u64, input: Input) {
         if self.hosts[host].daemon_run == daemon_run {
             self.feed(host, input);
         }
     }
 
-    /// Passes an input to a daemon, and carries out its outputs. Only `parallel` also drives daemons, in large meshes
-    /// without faults.
+    /// Passes an input to a daemon, and carries out its outputs. The only other code that drives
+    /// daemons is `parallel`, for large meshes without faults.
     pub(crate) fn feed(&mut self, host: Host, input: Input) {
         if self.queue_if_suspended(host, &input) {
             return;
@@ -301,7 +303,8 @@ impl World {
         }
     }
 
-    /// Tells the judge which directions are blocked. Call this after every possible change.
+    /// Reports the blocked directions to the checker. Call this after everything that may change
+    /// them.
     fn record_blocked_directions(&mut self) {
         let all = 0..self.hosts.len();
         let directions = all.clone().flat_map(|from| all.clone().map(move |to| (from, to)));

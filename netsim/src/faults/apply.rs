@@ -1,4 +1,4 @@
-//! Applies faults to the world.
+//! Applies faults to the simulated world, and counts which of them had an effect.
 
 use core::time::Duration;
 
@@ -28,7 +28,7 @@ use crate::run::operators::deployment;
 use crate::run::shape::policy_with_cap;
 
 enum FaultOutcome {
-    /// The fault changed something, or a daemon received the order.
+    /// The fault changed something, or a daemon received the operator command.
     Applied,
     /// The target was gone, or already in the intended state.
     NoEffect,
@@ -286,7 +286,8 @@ impl World {
         }
     }
 
-    /// Asks for maintenance of a member. Its text does not show its kind.
+    /// Requests maintenance of a member. The description is the same for each `kind`, so it does
+    /// not reveal the kind.
     fn request_maintenance(&mut self, host: Host, kind: MaintenanceKind) -> bool {
         let (node, member) = (Some(self.node_name(host)), self.is_member(host));
         let (work, person) = ("patch".to_owned(), admin_name());
@@ -302,7 +303,7 @@ impl World {
         self.checker.newest().members().contains_key(&self.hosts[host].config.node)
     }
 
-    /// Sends an order to a random daemon. Returns whether one is running.
+    /// Sends an operator command to a random daemon. Returns whether any daemon is running.
     fn submit_to_random_host(&mut self, operation: Operation) -> bool {
         let hosts = self.operator_hosts();
         let host = self.rng.pick(&hosts).copied();
@@ -310,7 +311,7 @@ impl World {
         host.is_some()
     }
 
-    /// Returns the living hosts, without one whose key may only deploy.
+    /// Returns the running hosts, except one whose key may only deploy.
     pub(crate) fn operator_hosts(&self) -> Vec<Host> {
         let key = |host: &Host| self.hosts[*host].config.operator.as_ref();
         let may_order =
@@ -318,7 +319,8 @@ impl World {
         self.alive().into_iter().filter(may_order).collect()
     }
 
-    /// Overrides the permit of `host`, or a random one if it has none, because holders are few.
+    /// Overrides the permit of `host`. Few hosts hold a permit, so if `host` has none, this
+    /// overrides a random one.
     fn override_permit(&mut self, host: Host) -> bool {
         let cluster = self.checker.newest();
         let own = cluster.permit_of(self.hosts[host].config.node).map(|permit| permit.id);
@@ -334,13 +336,14 @@ impl World {
         self.is_up_within(host, wait).into()
     }
 
-    /// Returns whether the daemon of `host` runs at some time within `wait`, as far as is known now.
+    /// Returns whether the daemon of `host` runs at some time within `wait`, as far as is known
+    /// now.
     fn is_up_within(&self, host: Host, wait: Duration) -> bool {
         let machine = &self.hosts[host];
         !machine.lost && machine.effects.is_over(TimedEffect::Down, self.now.after(wait))
     }
 
-    /// Blocks directions for a while. Returns whether both hosts of one of them run.
+    /// Blocks directions for a while. Returns whether any of them connects two running hosts.
     fn partition_for(&mut self, ways: &[(Host, Host)], wait: Duration) -> bool {
         self.partition(ways);
         self.schedule_in(wait, Event::Heal { ways: ways.to_vec() });
@@ -393,13 +396,13 @@ impl World {
         self.is_up_within(host, wait)
     }
 
-    /// Ends one instance of a service unexpectedly. Returns whether there was one.
+    /// Kills one instance of a service. Returns whether it had a process.
     pub(crate) fn kill_service(&mut self, host: Host) -> bool {
         let slot = self.pick_victim_slot(host);
         self.kill_instance(host, slot)
     }
 
-    /// Ends all instances of a service. Returns whether there was one.
+    /// Kills all instances of a service. Returns whether any had a process.
     pub(crate) fn kill_all_instances(&mut self, host: Host) -> bool {
         self.hosts[host].slots().filter(|slot| self.kill_instance(host, *slot)).count() > 0
     }
@@ -421,9 +424,10 @@ impl World {
         lives
     }
 
-    /// Makes a ready service not ready for a while. Returns whether it was ready, or already affected.
+    /// Makes a ready service not ready for a while. Returns whether it was ready, or already
+    /// affected.
     fn make_service_unready(&mut self, host: Host, wait: Duration) -> bool {
-        // The effect ends for one process only, so no second one may fall ill meanwhile.
+        // The effect ends for one process only, so no second process may become unready meanwhile.
         let machine = &self.hosts[host];
         let ill = machine
             .slots()
@@ -486,8 +490,8 @@ impl World {
         self.start(host);
     }
 
-    /// Returns whether a restore is allowed. Voters are excluded: consensus does not tolerate one that forgets its
-    /// votes.
+    /// Returns whether a restore is allowed. Voters are excluded: consensus does not tolerate one
+    /// that forgets its votes.
     fn may_restore(&self, host: Host, disk: &Disk) -> bool {
         let votes = |disk: &Disk| disk.contents().contains_key(&DiskKey::Voter);
         let machine = &self.hosts[host];
@@ -499,7 +503,7 @@ fn admin_name() -> String {
     "ann".to_owned()
 }
 
-/// Formats a fault for people, with directions as a count.
+/// Formats a fault for the trace. Lists of directions are long, so only their length is shown.
 pub(crate) fn describe(fault: &Fault) -> String {
     match fault {
         Fault::Partition { ways, wait } => format!("Partition of {} ways, {wait:?}", ways.len()),

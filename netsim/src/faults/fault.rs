@@ -1,5 +1,5 @@
-//! Faults as plain data. One value describes a fault completely, so that a plan of them can be numbered, read from a
-//! file, and made smaller.
+//! Faults as plain data. One value describes a fault completely, so that a plan of faults can be
+//! numbered, read from a file, and shrunk.
 
 use core::time::Duration;
 
@@ -10,7 +10,9 @@ use serde::Deserialize;
 use crate::engine::event::Host;
 use crate::faults::liar::LiarBehavior;
 
-/// Fault, or order that an operator gives at an inconvenient time.
+/// A fault, or a command that an operator submits at an inconvenient time.
+///
+/// `wait` is how long the fault lasts. `ways` are directions between hosts, as (from, to).
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Fault {
@@ -42,7 +44,8 @@ pub(crate) enum Fault {
         #[serde(with = "seconds")]
         wait: Duration,
     },
-    /// Shuts a machine down in an orderly way and without a permit, and boots it `wait` after it has gone off.
+    /// Shuts a machine down cleanly and without a permit. It boots again `wait` after it has
+    /// powered off.
     ShutDown {
         host: Host,
         #[serde(with = "seconds")]
@@ -74,18 +77,18 @@ pub(crate) enum Fault {
     Move { host: Host },
     /// Gives all machines other addresses.
     MoveAll,
-    /// Restores the disk of a daemon to its state `age` before.
+    /// Copies the disk of a daemon now, and restores that copy after `age`.
     Restore {
         host: Host,
         #[serde(with = "seconds")]
         age: Duration,
     },
-    /// Does that to a daemon that does not vote, whichever that is.
+    /// Restores an old copy of the disk of any daemon that is not a voter.
     RestoreNonVoter {
         #[serde(with = "seconds")]
         age: Duration,
     },
-    /// Advances the steady clock of a machine, as if it had slept.
+    /// Advances the monotonic clock of a machine, as if the machine had slept.
     Sleep {
         host: Host,
         #[serde(with = "seconds")]
@@ -98,7 +101,7 @@ pub(crate) enum Fault {
         #[serde(with = "seconds")]
         wait: Duration,
     },
-    /// Sets the wall clock of the current leader, which judges what has expired.
+    /// Sets the wall clock of the current leader, which decides what has expired.
     LeaderClock {
         by_seconds: i64,
         #[serde(with = "seconds")]
@@ -126,14 +129,15 @@ pub(crate) enum Fault {
     },
     /// Breaks some random connections.
     Breaks { count: usize },
-    /// Loses this share of a host's packets in both directions: frames are delayed, and chunks are slow.
+    /// Loses this share of a host's packets in both directions: frames are delayed, and chunks are
+    /// slow.
     Loss {
         host: Host,
         permille: u64,
         #[serde(with = "seconds")]
         wait: Duration,
     },
-    /// Limits the link of a host, each way.
+    /// Limits the bandwidth of a host in both directions.
     Thin {
         host: Host,
         bytes_per_ms: u64,
@@ -168,8 +172,8 @@ pub(crate) enum Fault {
         #[serde(with = "seconds")]
         wait: Duration,
     },
-    /// Changes stored chunks on a disk. A node notices when it hashes them: to send them, or to use them for another
-    /// release. It does not hash a whole release before it starts it.
+    /// Corrupts stored chunks on a disk. A node notices only when it hashes a chunk, to send it or
+    /// to reuse it for another release. A node does not hash a whole release before starting it.
     Rot { host: Host, count: usize },
 
     /// Ends a service unexpectedly.
@@ -183,7 +187,7 @@ pub(crate) enum Fault {
     /// Ends a service unexpectedly again and again.
     ServiceFlaps { host: Host, times: u32 },
 
-    /// Lets another program take the port before the next start of a service.
+    /// Lets another process take the port before the next start of a service.
     PortTaken { host: Host },
     /// Stops the database, which all probes and half of the requests need.
     DatabaseDown {
@@ -198,12 +202,12 @@ pub(crate) enum Fault {
     },
     /// Reloads the balancer, which resets its counters.
     Reload,
-    /// Gives a host the daemon of the highest level.
+    /// Installs the daemon of the highest level on a host.
     Upgrade { host: Host },
-    /// Gives a host the daemon of the lowest level.
+    /// Installs the daemon of the lowest level on a host.
     Downgrade { host: Host },
 
-    /// Makes a member behave as no honest one does.
+    /// Makes a member dishonest for a while.
     Lies {
         host: Host,
         manner: LiarBehavior,
@@ -211,40 +215,40 @@ pub(crate) enum Fault {
         wait: Duration,
     },
 
-    /// Operator order: roll out a release.
+    /// Operator command: roll out a release.
     #[serde(skip)]
     Deploy { release: ReleaseId },
-    /// Operator order: restart all services.
+    /// Operator command: restart all services.
     Restart,
-    /// Operator order: steer the active rollout.
+    /// Operator command: pause, resume, promote, abort or roll back the active rollout.
     Steer { order: RolloutOperation },
-    /// Operator order: let this many servers go back at once.
+    /// Operator command: let this many servers roll back at once.
     Hurry { count: u32 },
-    /// Operator order: return to the release before the present one.
+    /// Operator command: roll back to the previous release.
     GoBack,
-    /// Operator order: deploy the release under way again.
+    /// Operator command: deploy the release of the active rollout again.
     Repeat { allow_downtime: bool },
-    /// Order about the rollout under way, with the key of this host.
+    /// Controls the active rollout with the key of this host.
     SteerOn { host: Host, order: RolloutOperation },
-    /// Operator order: set the cap.
+    /// Operator command: set the cap.
     Cap { count: u32 },
-    /// Operator order: remove a node from the mesh.
+    /// Operator command: remove a node from the mesh.
     Remove { host: Host },
-    /// Operator order: put a node into quarantine.
+    /// Operator command: put a node into quarantine.
     Quarantine { host: Host },
-    /// Operator order: state that the balancer is off.
+    /// Operator command: declare that the balancer is off.
     BalancerOff,
-    /// Operator order: override a permit that has not begun.
+    /// Operator command: override a permit that has not begun.
     Override { host: Host },
-    /// Operator order: run a command on a server while it is out of service.
+    /// Operator command: run a command on a server while it is out of service.
     Guard { host: Host },
-    /// Operator order: reboot a server once it is out of service.
+    /// Operator command: reboot a server once it is out of service.
     Reboot { host: Host },
-    /// Order on a server: leave the mesh.
+    /// Command on a server: leave the mesh.
     Leave { host: Host },
-    /// Operator order: upgrade a server under a permit.
+    /// Operator command: upgrade a server under a permit.
     AskForUpgrade { host: Host },
-    /// Operator order: raise the level of the mesh.
+    /// Operator command: raise the level of the mesh.
     RaiseLevel,
 }
 
@@ -317,7 +321,6 @@ impl Fault {
         }
     }
 
-    /// Returns how long the fault lasts at most.
     pub(crate) fn max_duration(&self) -> Duration {
         match self {
             Self::Crash { wait, .. }
@@ -442,13 +445,14 @@ impl Fault {
     }
 }
 
-/// Pause between two crashes of a flapping service: it gets ready, and cannot prove itself healthy.
+/// Time between two crashes of a flapping service: long enough to get ready, but too short to prove
+/// itself healthy.
 pub(crate) const FLAP_INTERVAL: Duration = Duration::from_secs(8);
 
 /// Longest drain at a shutdown: the hook (10 s), the balancer (3 s) and the requests (30 s).
 const SHUTDOWN_DURATION_MAX: Duration = Duration::from_secs(44);
 
-/// Reads durations in seconds.
+/// Deserializes a duration from a number of seconds.
 pub(crate) mod seconds {
     use core::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Members that misbehave: a peer that has proved its membership may still be dishonest.
+//! Dishonest members, called liars. A peer that has proved its membership may still send corrupt
+//! chunks, replay old frames or forge commands.
 
 use core::time::Duration;
 
@@ -20,7 +21,8 @@ use crate::faults::timed_effects::TimedEffect;
 use crate::run::mesh::{group, name};
 use crate::run::operators::{deploy_forward, submit};
 
-/// Number of frames that a liar remembers and repeats: a random sample of all that it sent while it lied.
+/// Number of frames that a liar remembers and repeats: a random sample of all that it sent while it
+/// lied.
 const REMEMBERED_FRAMES_MAX: usize = 64;
 
 /// Pause between two bursts of frames.
@@ -31,7 +33,6 @@ const FRAMES_PER_BURST: usize = 8;
 /// Sequence of a forged release: newer than all real ones.
 const FORGED_SEQUENCE: u64 = 1_000;
 
-/// Pause between two orders of a liar.
 const FORGED_COMMAND_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Time that a liar's own protocol code waits for an upload that is never sent.
@@ -48,8 +49,8 @@ pub(crate) enum LiarBehavior {
     Replays,
     /// Sends old frames without end.
     Floods,
-    /// Offers a forged release, and gives orders that no operator has signed. As the leader, it also puts those of others
-    /// into the log.
+    /// Offers a forged release, and sends commands that no operator has signed. As the leader, it
+    /// also appends such commands from other members to the log.
     Orders,
 }
 
@@ -130,7 +131,8 @@ impl World {
         !self.hosts[host].lost
     }
 
-    /// Announces and registers a release with the signature of another one. A careless operator then deploys it.
+    /// Announces and registers a release that carries the signature of another release. A careless
+    /// operator then deploys it.
     fn forge_release(&mut self, liar: Host) {
         let mut forged = self.mesh.plain_release(FORGED_SEQUENCE, 1, 4096);
         forged.signed.signatures =
@@ -200,7 +202,8 @@ impl World {
         }
     }
 
-    /// Sends an order to the leader that no operator has signed. If the liar leads, another member gives it the order.
+    /// Sends the leader a command that no operator has signed. If the liar is the leader, another
+    /// member sends the command.
     fn send_unauthorized_command(&mut self, liar: Host) {
         let Some(leader) = self.leader() else { return };
         let peers = self.net.peers_of(leader);
@@ -237,7 +240,8 @@ impl World {
         }
     }
 
-    /// Returns whether a liar handles a request for chunks itself, because it only claims to have them.
+    /// Lets a liar handle a request for chunks that it only claims to have. Returns whether it did,
+    /// in which case its daemon must not get the frame.
     pub(crate) fn intercept_chunk_request(&mut self, liar: Host, from: Host, frame: &[u8]) -> bool {
         let machine = &self.hosts[liar];
         if machine.daemon.is_none() || machine.suspended.is_some() {
@@ -261,7 +265,7 @@ impl World {
         true
     }
 
-    /// Returns whether a liar sends something else, or nothing, instead of a chunk that it owes.
+    /// Lets a liar send corrupt bytes, or nothing, instead of a chunk. Returns whether it did.
     pub(crate) fn sabotage_upload(
         &mut self,
         liar: Host,
@@ -274,7 +278,8 @@ impl World {
             Some(LiarBehavior::Stalls) => {}
             _ => return false,
         }
-        // Tell the liar's own protocol code that the upload failed, so that its state is correct when the lying ends.
+        // Tell the liar's own protocol code that the upload failed, so that its state is correct
+        // when the lying ends.
         let to = self.hosts[to].config.node;
         self.schedule_in(
             STALLED_UPLOAD_DELAY,

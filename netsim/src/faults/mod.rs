@@ -1,8 +1,11 @@
-//! Faults: what can go wrong, when, and with which effect.
+//! Fault injection: what can go wrong, when, and with which effect.
 //!
-//! * `fault`: all faults as plain data; `plan`: the faults of a seed; `triggered_actions`: faults at critical moments
-//! * `apply`: their effects; `timed_effects`: how long these last; `liar`: dishonest members
-//! * `shrink`: reduces a failing plan
+//! - `fault`: all faults as plain data
+//! - `plan`: the faults that a seed draws
+//! - `triggered_actions`: faults that fire at critical moments
+//! - `apply`, `timed_effects`: the effects of faults, and how long they last
+//! - `liar`: dishonest members
+//! - `shrink`: minimizes a failing plan
 
 pub mod apply;
 pub mod fault;

@@ -1,6 +1,8 @@
-//! Plan of the faults of a seed, and of their times. It has rounds, whose items are numbered as they are drawn. Each
-//! round has its own generator, and no draw depends on what has happened: leaving out an item changes no other item,
-//! and no number of another.
+//! The fault plan: which faults a seed draws, and when they happen.
+//!
+//! A plan consists of rounds, and the items of a round are numbered as they are drawn. Each round
+//! has its own random generator, and no draw depends on what happens in the run. Leaving out an
+//! item therefore changes neither the other items nor their numbers, which shrinking relies on.
 
 use core::fmt;
 use core::str::FromStr;
@@ -22,7 +24,7 @@ use crate::host::store::ReleaseBehavior;
 /// Time from the start of a round in which most blue-green rollouts reach their switch.
 const SWITCH_WINDOW: Duration = Duration::from_secs(240);
 
-/// Number of an item: its round, and its place there, as `2.7`.
+/// Identifies an item of a plan by its round and its position in that round, such as `2.7`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PlanItemId {
     round: u32,
@@ -46,7 +48,7 @@ impl FromStr for PlanItemId {
     }
 }
 
-/// Draws faults, and knows when the last of them is over.
+/// Draws and schedules faults, and tracks when the last one ends.
 #[derive(Debug)]
 pub(crate) struct FaultPlan {
     /// Generator from which each round gets its own, in order.
@@ -58,7 +60,7 @@ pub(crate) struct FaultPlan {
     /// Descriptions of the items that were drawn and not left out.
     pub(crate) items: Vec<(PlanItemId, String)>,
     last_drawn: PlanItemId,
-    /// Time at which everything that was drawn is over.
+    /// Time at which all faults drawn so far have ended.
     pub(crate) ends_at: Instant,
 }
 
@@ -80,7 +82,8 @@ impl FaultPlan {
         self.last_drawn = PlanItemId { round: self.last_drawn.round + 1, position: 0 };
     }
 
-    /// Counts an item. Returns whether it is to happen.
+    /// Numbers the next item, and records it unless it is left out. Returns whether the item is to
+    /// happen.
     fn include_next_item(&mut self, describe: impl FnOnce() -> String) -> bool {
         self.last_drawn.position += 1;
         let taken = !self.without.contains(&self.last_drawn);
@@ -106,7 +109,8 @@ impl FaultPlan {
         }
     }
 
-    /// Draws faults while the mesh is founded, joined, and gets its first release. No node is lost yet.
+    /// Draws faults while the mesh is founded, joined, and gets its first release. No node is lost
+    /// yet.
     pub(crate) fn draw_early_faults(&mut self, world: &mut World, span: Duration) {
         self.start_round();
         if self.rng.chance(1, 2) {
@@ -138,8 +142,9 @@ impl FaultPlan {
         }
     }
 
-    /// Draws servers that come and go during a round. Only the first round loses any, so that a third of the group is enough
-    /// for the absent ones. The last host is the balancer, and stays.
+    /// Draws servers that come and go during a round. Only the first round loses servers, so that
+    /// at most a third of the group needs to become absent. The last host runs the balancer, and
+    /// stays.
     pub(crate) fn draw_churn(&mut self, world: &mut World, is_first: bool) {
         let span = random_seconds(60..150, &mut self.rng);
         let first = self.rng.below(self.hosts as u64) as usize;
@@ -222,8 +227,8 @@ impl FaultPlan {
         hosts
     }
 
-    /// Loses a node forever, wipes it, or restores an old copy of its disk. This happens at most once in a round: no
-    /// mesh tolerates the loss of most voters at once.
+    /// Loses a node forever, wipes it, or restores an old copy of its disk. This happens at most
+    /// once in a round: no mesh tolerates the loss of most voters at once.
     fn draw_data_loss(&mut self, world: &mut World, span: Duration) {
         let (at, host) = (self.random_up_to(span), self.random_host());
         let fault = match self.rng.below(4) {
@@ -334,7 +339,8 @@ impl FaultPlan {
         self.add_triggered(world, TriggeredAction { trigger, skip, action, until });
     }
 
-    /// Draws upgrades of most hosts, some with a permit, and ways back. The level may rise in any round, or never.
+    /// Draws upgrades of most hosts, some with a permit, and a few downgrades. The level may rise
+    /// in any round, or never.
     pub(crate) fn draw_upgrades(&mut self, world: &mut World) {
         let span = random_seconds(20..120, &mut self.rng);
         for host in 0..self.hosts {
@@ -367,10 +373,11 @@ impl FaultPlan {
         }
     }
 
-    /// Draws faults and orders at the steps of a blue-green switch, which are too short for others to hit.
+    /// Draws faults and operator commands at the steps of a blue-green switch. These steps are too
+    /// short for randomly timed faults to hit.
     pub(crate) fn draw_switch_faults(&mut self, world: &mut World) {
         let until = world.now.after(SWITCH_WINDOW);
-        // A server goes away just after it has proved its green.
+        // A server goes down just after it has proved its green instance.
         let skip = self.rng.below(self.hosts as u64);
         self.add_triggered(
             world,
@@ -395,7 +402,7 @@ impl FaultPlan {
         }
     }
 
-    /// Puts a server into maintenance just when it is taken out of action.
+    /// Puts a server into maintenance at the balancer just when its permit begins.
     fn draw_maintenance(&mut self, world: &mut World, span: Duration) {
         let (skip, until) = (self.rng.below(12), world.now.after(span));
         self.add_triggered(
@@ -404,8 +411,8 @@ impl FaultPlan {
         );
     }
 
-    /// Crashes a daemon whose host has just started a task, or takes its machine down. Few releases have a task, and tasks
-    /// are short, so that other faults rarely interrupt one.
+    /// Crashes a daemon whose host has just started a task, or takes its machine down. Few releases
+    /// have a task, and tasks are short, so that other faults rarely interrupt one.
     fn draw_task_interruption(&mut self, world: &mut World, span: Duration) {
         let action = if self.rng.chance(1, 2) { Action::CrashNode } else { Action::NodeAway };
         let (skip, until) = (self.rng.below(2), world.now.after(span));
@@ -415,7 +422,8 @@ impl FaultPlan {
         );
     }
 
-    /// Strikes at the steps of some runs of the job, which are too short for most other faults.
+    /// Draws faults at the steps of some job runs. These steps are too short for most randomly
+    /// timed faults to hit.
     pub(crate) fn draw_job_faults(&mut self, world: &mut World) {
         use Action::{CrashLeader, CrashNode, CutLeader, NodeAway, StopLeader, StopNode};
         let actions = [CrashNode, NodeAway, StopNode, CrashLeader, StopLeader, CutLeader];
@@ -426,7 +434,7 @@ impl FaultPlan {
         }
     }
 
-    /// Draws one or two orders of operators, at the same time.
+    /// Draws one or two operator commands that arrive at the same time.
     fn draw_operator_commands(&mut self, world: &mut World, span: Duration) {
         let at = self.random_up_to(span);
         for _ in 0..1 + self.rng.below(2) {
@@ -435,8 +443,9 @@ impl FaultPlan {
         }
     }
 
-    /// Draws orders to work on some servers. Half of them come at once, as from a tool that runs everywhere. The last host
-    /// is often a voter without services.
+    /// Draws maintenance requests for some servers. Half of them arrive at once, as from a tool
+    /// that runs on all servers. The last host is drawn more often, because it is often a voter
+    /// without services.
     fn draw_maintenance_requests(&mut self, world: &mut World, span: Duration) {
         let together = self.random_up_to(span);
         for _ in 0..2 + self.rng.below(5) {
@@ -463,7 +472,8 @@ impl FaultPlan {
         }
     }
 
-    /// Returns directions to block: some hosts cannot reach some others, or neither side the other.
+    /// Splits the hosts into two sides, and returns the directions to block between them: one way
+    /// only, or both ways.
     fn partition_directions(&mut self) -> Vec<(Host, Host)> {
         let mut all: Vec<Host> = (0..self.hosts).collect();
         self.rng.shuffle(&mut all);

@@ -1,4 +1,5 @@
-//! Reduction of a failing plan to the faults that it needs, and the command that reproduces a failure.
+//! Shrinks a failing plan to the faults that the failure needs, and builds the command line that
+//! reproduces a failure.
 
 use std::collections::BTreeSet;
 
@@ -67,9 +68,9 @@ impl SimulationFailure {
     }
 }
 
-/// Leaves items out of the plan by halves, quarters and so on, and then one by one until none can go, as long as the
-/// same property breaks. This is Zeller's delta debugging without the complements: the last rounds
-/// find the same.
+/// Removes items from the plan as long as the same property still fails: first by halves, then by
+/// quarters and so on, and finally one by one until none can be removed. This is Zeller's delta
+/// debugging without the complements, because the last passes reach the same result.
 pub fn shrink(failure: &SimulationFailure) -> SimulationFailure {
     let mut best = failure.clone();
     let mut left = RUNS_MAX;
@@ -85,7 +86,8 @@ pub fn shrink(failure: &SimulationFailure) -> SimulationFailure {
     }
 }
 
-/// Tries to leave out each group of `size` items in turn.
+/// Tries to leave out each group of `size` items, one group at a time. `left` counts down the
+/// remaining runs.
 fn shrink_pass(mut best: SimulationFailure, size: usize, left: &mut u32) -> SimulationFailure {
     let items: Vec<PlanItemId> = best.plan.iter().map(|(item, _)| *item).collect();
     for some in items.chunks(size.max(1)) {

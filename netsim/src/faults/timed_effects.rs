@@ -1,5 +1,5 @@
-//! Duration of the effects that faults have on a host. If two effects of one kind overlap, the later end counts: a
-//! short crash must not end a long absence.
+//! Duration of the effects that faults have on a host. If two effects of one kind overlap, the
+//! later end counts: a short crash must not end a long absence.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +12,12 @@ pub(crate) enum TimedEffect {
     Down,
     /// The daemon is suspended.
     Suspended,
-    /// The link loses packets.
     PacketLoss,
-    /// The link is slow.
     SlowLink,
     /// Received chunks are corrupted.
     CorruptChunks,
     /// Syncs are slow.
     SlowDisk,
-    /// The disk is full.
     FullDisk,
     /// The service is not ready.
     Unready,

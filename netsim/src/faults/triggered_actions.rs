@@ -1,4 +1,5 @@
-//! Faults and orders at critical moments: a triggered action waits for an event, and then acts.
+//! Faults and operator commands at critical moments. A triggered action waits for an event, such as
+//! the grant of a permit, and then fires. Scenario files call these actions traps.
 
 use core::time::Duration;
 
@@ -28,11 +29,13 @@ const ISOLATION_DURATION_MIN: Duration = Duration::from_secs(70);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TriggerEvent {
     Granted(NodeId),
-    /// A node may take its service out of action.
+    /// A permit has begun, so the node may take its service down.
     Begun(NodeId),
     Closed(NodeId),
     Failed(NodeId),
+    /// A rollout was created.
     Created,
+    /// The set of voters has changed.
     Voters,
     /// A step of a blue-green switch is in the log.
     Switched,
@@ -42,11 +45,11 @@ pub(crate) enum TriggerEvent {
     JobAssigned(NodeId),
     /// A host has started a run of the job. This is not in the log either.
     JobStarted(Host),
-    /// The service of a holder has got ready, and is not proven yet.
+    /// The service of a holder has become ready, and is not proven yet.
     Ready(Host),
 }
 
-/// Kind of event that triggers an action.
+/// Kind of event that triggers an action. See `TriggerEvent` for the meaning of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Trigger {
@@ -65,7 +68,7 @@ pub(crate) enum Trigger {
     Ready,
 }
 
-/// Action to carry out.
+/// What a triggered action does. "The node" is the one that the triggering event concerns.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Action {
@@ -80,7 +83,7 @@ pub(crate) enum Action {
     CutNode,
     /// Loses the leader's machine forever.
     LoseLeader,
-    /// Reboots the node's machine in an orderly way.
+    /// Reboots the node's machine cleanly.
     ShutDownNode,
     ServiceDies,
     /// Suspends the node's daemon for a while.
@@ -90,15 +93,17 @@ pub(crate) enum Action {
     StopLeader,
     /// Isolates the leader with a few others.
     CutLeader,
-    /// Operator order: steer the rollout.
+    /// Operator command: pause, resume, promote, abort or roll back the rollout.
     Order(RolloutOperation),
     Cap(u32),
     Remove,
     Quarantine,
-    /// Operator order: override a permit that has not begun.
+    /// Operator command: override a permit that has not begun.
     Override,
+    /// Puts the node into maintenance at the balancer.
     Maintain,
-    /// Operator order, a little later: return to the release that is stable now.
+    /// Operator command, a little later: roll back to the release that is stable at the time of the
+    /// trigger.
     GoBack,
     /// Gives the node the daemon of the lowest level.
     Downgrade,
@@ -116,7 +121,7 @@ pub(crate) struct TriggeredAction {
 }
 
 impl Trigger {
-    /// Triggers, each as often as it is to be drawn.
+    /// Triggers to draw from. One that is listed twice is twice as likely.
     pub(crate) const WEIGHTED: [Self; 8] = [
         Self::Granted,
         Self::Granted,
@@ -147,7 +152,7 @@ impl Trigger {
 }
 
 impl Action {
-    /// Longest effect of an action: a machine is down.
+    /// Longest effect of an action, which is that of taking a machine down.
     pub(crate) const DURATION_MAX: Duration = Duration::from_secs(60);
 
     pub(crate) fn random(rng: &mut Rng) -> Self {
@@ -165,7 +170,8 @@ impl Action {
             13 => Self::Order(RolloutOperation::Rollback),
             14 => Self::Order(RolloutOperation::Promote),
             15 => Self::Cap(1 + u32::try_from(rng.below(3)).unwrap_or_default()),
-            // A removal tests something only if the node holds a permit. This is rare, so draw more removals.
+            // A removal tests something only if the node holds a permit. This is rare, so draw more
+            // removals.
             16..=19 => Self::Remove,
             20 => Self::Quarantine,
             _ => Self::Override,
@@ -287,12 +293,13 @@ impl World {
         self.schedule_in(delay, Event::Operate { host, operation: Box::new(operation), tries: 0 });
     }
 
-    /// Uses up the cap until after the node returns and asks to begin.
+    /// Isolates `host`, and takes down other machines to use up the cap. They stay down until after
+    /// `host` returns and requests to begin.
     fn exhaust_cap(&mut self, host: Host) {
         let away = Duration::from_secs(30) + self.random_up_to(Duration::from_secs(30));
         let delay = self.random_up_to(Duration::from_millis(3));
-        // Isolate the node at once, so that it learns of its permit only when it returns. If it asked in vain, it would
-        // give the permit back before.
+        // Isolate the node at once, so that it learns of its permit only when it returns. Otherwise
+        // its request to begin would fail, and it would give the permit back too early.
         let wait = Duration::from_secs(12) + self.random_up_to(Duration::from_secs(10));
         self.schedule_in(
             Duration::ZERO,

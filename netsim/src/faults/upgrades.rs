@@ -13,7 +13,8 @@ use crate::engine::world::World;
 const UPGRADE_DOWNTIME_MAX: Duration = Duration::from_secs(2);
 
 impl World {
-    /// Gives a host the daemon of another level, without a permit. Returns whether that is a change.
+    /// Installs the daemon of another level on a host, without a permit. Returns whether the level
+    /// changed.
     pub(crate) fn install(&mut self, host: Host, level: Level) -> bool {
         if self.hosts[host].config.level == level || self.hosts[host].lost {
             return false;
@@ -21,7 +22,8 @@ impl World {
         self.note(&format!("host {host} gets a daemon of level {level}"));
         let down = self.random_up_to(UPGRADE_DOWNTIME_MAX);
         self.crash_for(host, down);
-        // In some meshes the week passes in a minute, so that the level rises by itself.
+        // The level rises automatically a week after the last upgrade. Some meshes backdate the
+        // upgrade, so that this happens after a minute.
         let skipped = if self.shape.has_short_week { LEVEL_RISE_DELAY - 60 } else { 0 };
         let upgraded_at = UnixTime(self.wall_clock(host).0.saturating_sub(skipped));
         let machine = &mut self.hosts[host];
@@ -30,7 +32,7 @@ impl World {
         true
     }
 
-    /// Upgrades a host that is too old for the mesh, as its status tells people to.
+    /// Upgrades a host that is too old for the mesh, as its status advises the admin to do.
     pub(crate) fn upgrade_if_too_old(&mut self, host: Host) {
         if self.checker.is_too_old(&self.hosts[host]) {
             self.tally.record("daemon too old for the mesh");

@@ -1,6 +1,9 @@
-//! Model of a load balancer beside one host. It uses its own health checks and each agent's last answer, and an
-//! operator can put a server into maintenance. The daemon beside it reads its status. A steered balancer, such as nginx, learns
-//! nothing by itself: it changes only by a reload, which that daemon causes, and during which there is no reading.
+//! Model of a load balancer that runs on one host, whose daemon polls its status.
+//!
+//! A balancer like HAProxy runs its own health checks and uses the last response of each agent. An
+//! operator can also put a server into maintenance there. A steered balancer, such as nginx, learns
+//! nothing by itself: it changes only when the local daemon reloads it, and reports no status
+//! during the reload.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -29,7 +32,7 @@ use crate::run::shape::MeshShape;
 /// Tick of the balancer. Its intervals are multiples of this.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Ticks between two readings by the daemon, as often as the real daemon reads.
+/// Ticks between two status polls. The real daemon polls at the same rate.
 const POLL_TICKS: u64 = 2;
 
 #[derive(Clone, Debug)]
@@ -40,19 +43,20 @@ pub(crate) struct BalancerParams {
     check_ticks: u64,
     rise: u32,
     fall: u32,
-    /// Whether the daemon beside the balancer asks and checks the servers.
+    /// Whether the local daemon, and not the balancer, polls the agents and checks the servers.
     pub(crate) is_steered: bool,
     /// Whether a cookie binds clients to their server.
     pub(crate) sticky: bool,
     /// Time until which the balancer ignores weights. An operator then corrects its configuration.
     pub(crate) unweighted_until: Instant,
-    /// Requests of the users, if the balancer counts them. Its own check then only connects, as in a backend that baton writes.
+    /// User traffic, if the balancer counts requests. Its health check then only opens a
+    /// connection, as in a backend that baton generates.
     pub(crate) load: Option<UserLoad>,
     rng: Rng,
 }
 
 impl BalancerParams {
-    /// Returns a balancer with the defaults of HAProxy: it checks, and asks the agents, every 2 s.
+    /// Returns a balancer with the defaults of HAProxy: health checks and agent checks every 2 s.
     pub(crate) fn haproxy(host: Host, load: Option<UserLoad>, seed: u64) -> Self {
         Self {
             host,
@@ -68,8 +72,8 @@ impl BalancerParams {
         }
     }
 
-    /// Draws a balancer for half of the seeds. It has its own generator, so that the rest of the run stays the same
-    /// with and without a balancer.
+    /// Draws a balancer for half of the seeds. It has its own generator, so that the rest of the
+    /// run stays the same with and without a balancer.
     pub(crate) fn random(seed: u64, shape: &MeshShape) -> Option<Self> {
         let mut rng = Rng::new(seed ^ 0x6261_6c61_6e63_6572);
         let host = match shape.witness {
@@ -98,13 +102,13 @@ pub(crate) struct SimulatedBalancer {
     ticks: u64,
     servers: BTreeMap<(Host, Slot), BackendState>,
     upstreams: BTreeMap<(Host, Slot), UpstreamState>,
-    /// Tick at which a steered balancer has loaded these weights.
+    /// Pending reload of a steered balancer: the tick at which it finishes, and the new weights.
     reload: Option<(u64, Weights)>,
 }
 
 #[derive(Default)]
 struct BackendState {
-    /// Weight that the agent named last. It stays as it is while the agent answers nothing.
+    /// Weight that the agent reported last. It is kept while the agent does not respond.
     weight: Weight,
     agent_up: bool,
     up: bool,
@@ -112,9 +116,10 @@ struct BackendState {
     contrary_checks: u32,
     sessions: u32,
     requests: RequestCount,
-    /// Requests since the last reading.
+    /// Requests since the last status poll.
     routes: Vec<RouteCount>,
-    /// Claim to the next request, for a weighted round robin.
+    /// Current weight in the smooth weighted round robin. The server with the most credit gets the
+    /// next request.
     credit: i64,
     maintained_until: Option<Instant>,
 }
@@ -128,7 +133,7 @@ impl BackendState {
         self.is_up() && self.weight > Weight(0)
     }
 
-    /// Returns whether any client gets to the server, if only one with a cookie.
+    /// Returns whether any client reaches the server, including clients with a sticky cookie.
     fn is_reached(&self, params: &BalancerParams) -> bool {
         self.gets_traffic() || (params.sticky && self.is_up())
     }
@@ -204,7 +209,8 @@ impl SimulatedBalancer {
         }
     }
 
-    /// Does what the daemon beside a steered balancer does, if it runs. A reload that has begun ends without it.
+    /// Simulates the daemon that steers the balancer, if that daemon runs. A reload in progress
+    /// finishes even without the daemon.
     fn steer(&mut self, hosts: &[SimulatedHost]) {
         if let Some((_, weights)) = self.reload.take_if(|(at, _)| *at <= self.ticks) {
             for (key, server) in &mut self.servers {
@@ -332,7 +338,7 @@ impl SimulatedBalancer {
 }
 
 impl World {
-    /// Advances the balancer by one tick, and passes a reading to the daemon if one is due.
+    /// Advances the balancer by one tick, and passes its status to the daemon if a poll is due.
     pub(crate) fn tick_balancer(&mut self) {
         self.send_requests();
         crate::invariants::dead_balancer::track_outage(self);
@@ -345,7 +351,7 @@ impl World {
                 (*host, *slot),
                 is_reached.then_some(server.weight),
             );
-            // nginx is lost with its machine, and nobody follows its last weights.
+            // nginx is lost with its machine, so its last weights no longer route any traffic.
             if is_reached && !(balancer.params.is_steered && self.hosts[balancer.params.host].lost)
             {
                 self.checker.check_traffic_target(&self.hosts[*host], *host, *slot);

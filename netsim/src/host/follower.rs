@@ -1,5 +1,6 @@
-//! Process of `baton follow` on a host. It builds releases, and asks the daemon beside it for their rollouts. It outlives a crash of
-//! that daemon, and remembers nothing after its own.
+//! Model of the `baton follow` process on a host. It builds a release for each push, and asks the
+//! local daemon to roll it out. The process survives a crash of the daemon, and forgets everything
+//! when it crashes itself.
 
 use core::time::Duration;
 
@@ -19,16 +20,15 @@ use crate::engine::world::World;
 use crate::host::simulated_host::Requester;
 use crate::run::mesh::{group, name};
 
-/// Person in whose name followers deploy.
+/// User name under which followers deploy.
 pub(crate) const FOLLOWER: &str = "follower";
 
-/// Longest time between two checks, beyond the shortest pause.
+/// Longest random delay that is added to the pause between two checks of the source.
 const CHECK_JITTER_MAX: Duration = Duration::from_secs(4);
 
 /// Longest time of a build. Two followers often build the same push at the same time.
 const BUILD_DURATION_MAX: Duration = Duration::from_secs(6);
 
-/// Longest time in which a release is packed.
 const PACK_DURATION_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct FollowerProcess {
@@ -38,7 +38,7 @@ pub(crate) struct FollowerProcess {
     deployment: Option<Deployment>,
 }
 
-/// Attempt that waits for a build, or for an answer of the daemon.
+/// Deployment attempt that waits for a build, or for a response of the daemon.
 struct Deployment {
     attempt: Attempt,
     /// Start, by the clock of the host.
@@ -57,7 +57,7 @@ enum DeploymentStage {
 }
 
 impl World {
-    /// Starts the follower of a host after `wait`, in place of the present one.
+    /// Starts the follower of a host after `wait`, replacing the current one.
     pub(crate) fn start_follower(&mut self, host: Host, wait: Duration) {
         let run = self.followers.get(&host).map_or(0, |last| last.run + 1);
         let first = self.source.has_predecessor().then(|| name("staging"));
@@ -66,7 +66,8 @@ impl World {
         self.wake_follower_after(wait, host);
     }
 
-    /// Ends the follower of a host, and starts it again after `wait`. Returns whether the host has one.
+    /// Ends the follower of a host, and starts it again after `wait`. Returns whether the host has
+    /// one.
     pub(crate) fn crash_follower(&mut self, host: Host, wait: Duration) -> bool {
         let has_one = self.followers.contains_key(&host);
         if has_one {
@@ -109,7 +110,7 @@ impl World {
         }
     }
 
-    /// Returns the state of the log, if the daemon of `host` answers.
+    /// Returns the cluster state of `host`, if its daemon responds.
     fn cluster_at(&self, host: Host) -> Option<&ClusterState> {
         let machine = &self.hosts[host];
         machine.daemon.as_ref().filter(|_| machine.suspended.is_none()).map(Node::cluster)
@@ -168,7 +169,8 @@ impl World {
         self.wake_follower_after(time, host);
     }
 
-    /// Numbers the release as a daemon does: before it packs, and by the releases that it knows.
+    /// Chooses the sequence number as a daemon does: before packing, and from the releases that the
+    /// daemon knows.
     fn pack_build(&mut self, host: Host, deployment: Deployment) {
         let Some(cluster) = self.cluster_at(host) else { return self.schedule_source_check(host) };
         let highest = cluster.releases().values().map(|it| it.header.sequence).max();
@@ -188,7 +190,8 @@ impl World {
         if self.cluster_at(host).is_none() {
             return self.schedule_source_check(host);
         }
-        // Each build is a release of its own, so only its version tells the log that two builds are of one push.
+        // Each build is a separate release, so only the version shows that two builds come from the
+        // same push.
         let version = match &deployment.supply {
             ReleaseChoice::New(Some(version)) => {
                 self.tally.record("push built again");

@@ -1,4 +1,5 @@
-//! Gates, as hosts measure them. The metrics say whether a release answers with errors, and sometimes there are none.
+//! Model of gate measurements. The simulated metrics show whether a release answers with errors,
+//! and are sometimes missing.
 
 use core::time::Duration;
 
@@ -14,7 +15,8 @@ use crate::run::mesh::group;
 /// Longest time that most measurements take.
 const USUAL_DURATION_MAX: Duration = Duration::from_secs(3);
 
-/// Longest time that any takes: longer than a stage needs to begin anew with more servers.
+/// Longest time that a slow measurement takes: longer than a stage needs to start over with more
+/// servers.
 const SLOW_DURATION_MAX: Duration = Duration::from_secs(60);
 
 /// Longest time without metrics. It is longer than a rollout waits for a result.

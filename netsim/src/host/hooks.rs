@@ -1,4 +1,4 @@
-//! Hooks, as hosts run them: they take their time, and some fail.
+//! Model of traffic hooks. They take a random time, and some fail.
 
 use core::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::run::mesh::group;
 /// Longest time that most hooks take.
 const USUAL_DURATION_MAX: Duration = Duration::from_secs(1);
 
-/// Longest time that any takes: longer than a drain or a proof of readiness.
+/// Longest time that a slow hook takes: longer than a drain or a proof of readiness.
 const SLOW_DURATION_MAX: Duration = Duration::from_secs(12);
 
 impl World {

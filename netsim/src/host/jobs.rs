@@ -1,4 +1,5 @@
-//! Runs of a scheduled job, as a host has them. A run survives the daemon that has started it, and not its machine.
+//! Model of the runs of a scheduled job. A run survives a crash of its daemon, but not of its
+//! machine.
 
 use core::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::faults::triggered_actions::TriggerEvent;
 /// Longest time that a usual run takes.
 const USUAL_DURATION_MAX: Duration = Duration::from_secs(12);
 
-/// Longest time until the runtime has found out about a run.
+/// Longest time that the runtime takes to look up a run after a restart of the daemon.
 const LOOKUP_DELAY_MAX: Duration = Duration::from_millis(200);
 
 /// Last run that a host has started.
@@ -28,7 +29,7 @@ pub(crate) struct HostJobRun {
 }
 
 impl World {
-    /// Carries out an action of the daemon of `host`. One run in four takes as long as it may.
+    /// Carries out a job action of the daemon of `host`. One run in four lasts until its timeout.
     pub(crate) fn apply_job_action(&mut self, host: Host, action: JobAction) {
         self.note(&format!("host {host} job {action:?}"));
         match action {

@@ -196,8 +196,8 @@ impl World {
         true
     }
 
-    /// Returns whether the mesh would lose its quorum for good with this host. No mesh tolerates that, and one of two
-    /// members has a sole voter.
+    /// Returns whether losing this host would cost the mesh its quorum for good, which no mesh
+    /// tolerates. This includes the sole voter of a mesh with two members.
     fn is_needed_for_quorum(&self, host: Host) -> bool {
         let stays = |node: &&NodeId| {
             self.host_by_node.get(*node).is_some_and(|it| *it != host && !self.hosts[*it].lost)
@@ -226,7 +226,8 @@ impl World {
         TokenVoters { as_of: newest.applied(), hosts: hosts.collect_map() }
     }
 
-    /// Gives a node a new token if all voters that it knows are gone, as it could not find its mesh otherwise.
+    /// Gives a node a new token if all voters that it knows are gone, as it could not find its mesh
+    /// otherwise.
     pub(crate) fn renew_token_if_stranded(&mut self, host: Host) {
         let Some(daemon) = &self.hosts[host].daemon else { return };
         let (config, cluster) = (&self.hosts[host].config, daemon.cluster());
@@ -274,7 +275,7 @@ impl World {
         self.start(host);
     }
 
-    /// Suspends a daemon: no input reaches it, and its clock goes on.
+    /// Suspends a daemon: no input reaches it, but its clock keeps running.
     pub(crate) fn pause(&mut self, host: Host, wait: Duration) -> bool {
         // The rule Shutdown promises nothing for a daemon that does not answer its balancer.
         if self.hosts[host].daemon.is_none() || self.hosts[host].shutdown.is_some() {
@@ -295,7 +296,7 @@ impl World {
         self.feed(host, Input::Timeout);
     }
 
-    /// Queues the input if the daemon is suspended. Returns whether it is.
+    /// Queues the input if the daemon is suspended. Returns whether the daemon is suspended.
     pub(crate) fn queue_if_suspended(&mut self, host: Host, input: &Input) -> bool {
         let Some(waiting) = &mut self.hosts[host].suspended else { return false };
         if waiting.len() < QUEUED_INPUTS_MAX {
@@ -304,7 +305,8 @@ impl World {
         true
     }
 
-    /// Lets the whole machine sleep, by its own clock.
+    /// Advances the monotonic clock of a machine, as if it had slept. Returns whether its daemon
+    /// runs.
     pub(crate) fn sleep(&mut self, host: Host, by: Duration) -> bool {
         let machine = &mut self.hosts[host];
         let lives = machine.daemon.is_some();
@@ -315,7 +317,8 @@ impl World {
         lives
     }
 
-    /// Lets the name in `bootstrap` lead to another member if its server is gone, as the record of an auto-scaling group does.
+    /// Points the DNS name in `bootstrap` at another member if its server is gone, as the DNS
+    /// record of an auto-scaling group does.
     pub(crate) fn repoint_bootstrap_name(&mut self) {
         let name = address(self.hosts.len() - 1);
         let is_alive = |host: &Host| {
@@ -337,8 +340,8 @@ impl World {
         }
     }
 
-    /// Gives a machine another address, which ends its connections. The old address of the witness goes on leading to it, as a
-    /// name in `bootstrap` would.
+    /// Gives a machine another address, which closes its connections. The old address of the
+    /// witness still leads to the witness, as a DNS name in `bootstrap` would.
     pub(crate) fn readdress(&mut self, host: Host) -> bool {
         if self.hosts[host].lost {
             return false;

@@ -1,10 +1,14 @@
-//! Simulated hosts: a daemon that may be dead, and what outlives it.
+//! Simulated hosts. Each has a daemon, which may be dead, and the state that outlives the daemon.
 //!
-//! * `lifecycle`: starts, stops, crashes and losses; `disk`: data that survives a crash
-//! * `service`, `store`, `balancer`: models of the node's service, its releases, and the load balancer; `users`: their requests
-//! * `tasks`, `jobs`: tasks and jobs of releases that the host runs; `gates`: gates that it measures; `hooks`: hooks that it runs
-//! * `service_steps`: the time that a service takes to start, to get ready and to end; `shared_socket`: which instance answers a probe
-//! * `shutdown`: the drain before the machine goes off; `follower`: the process of `baton follow`
+//! - `lifecycle`: starts, stops, crashes and losses
+//! - `disk`, `store`: data that survives a crash, and the stored releases
+//! - `service`, `service_steps`: the service, and the time that it takes to start, get ready and
+//!   stop
+//! - `shared_socket`: which instance answers a probe
+//! - `balancer`, `users`: the load balancer, and the requests that reach it
+//! - `tasks`, `jobs`, `gates`, `hooks`: commands and measurements that a host runs
+//! - `shutdown`: the drain before the machine powers off
+//! - `follower`: the process of `baton follow`
 
 pub mod balancer;
 pub mod disk;

@@ -1,4 +1,5 @@
-//! Worker with `once`, as a host has it. It survives its daemon, and not its machine.
+//! Model of a worker with `once`, which may run on only one host of a group. It survives a crash of
+//! its daemon, but not of its machine.
 
 use core::time::Duration;
 
@@ -21,7 +22,7 @@ pub(crate) struct OnceWorker {
 }
 
 impl World {
-    /// Takes an order of the daemon. The worker starts at the earliest moment, and stops late.
+    /// Applies the daemon's worker limits. The worker starts as early as possible, and stops late.
     pub(crate) fn limit_workers(&mut self, host: Host, limits: WorkerLimits) {
         self.note(&format!("host {host} workers {limits:?}"));
         let worker = &mut self.hosts[host].once;
@@ -37,7 +38,7 @@ impl World {
         );
     }
 
-    /// Completes an order, unless another one has replaced it.
+    /// Finishes applying the limits, unless newer ones have replaced them.
     pub(crate) fn workers_limited(&mut self, host: Host, limits: WorkerLimits) -> Option<Input> {
         let worker = Some(&mut self.hosts[host].once).filter(|worker| worker.limits == limits)?;
         worker.is_running &= limits.allows_once();

@@ -1,4 +1,5 @@
-//! Seeds that read slowly, and offer portions of a release before they announce it.
+//! Model of a seed server that reads a release slowly. It offers portions, which are signed batches
+//! of chunks, before it announces the release.
 
 use core::time::Duration;
 
@@ -19,10 +20,10 @@ use crate::host::store::SimulatedRelease;
 use crate::run::mesh::name;
 use crate::run::operators::submit;
 
-/// Chunks of a portion: so few that a release has more portions than the swarm carries at once.
+/// So few that a release has more portions than the swarm carries at once.
 const CHUNKS_PER_PORTION: usize = 2;
 
-/// Longest time for which a seed reads. Its rollout is ordered later.
+/// Longest time that a seed server reads. The rollout is requested after this time.
 const READ_DURATION_MAX: Duration = Duration::from_millis(1500);
 
 impl World {
@@ -44,7 +45,8 @@ impl World {
         self.schedule_in(time, Event::ReleaseRead { host, release });
     }
 
-    /// Ends the reading. If the host is down, the operator seeds the release on another one.
+    /// Seeds and registers the release once it has been read. If the host is down, the operator
+    /// seeds it on another host.
     pub(crate) fn finish_reading(&mut self, host: Host, release: ReleaseId) {
         let alive = self.alive();
         let host =
@@ -56,7 +58,8 @@ impl World {
         submit(self, host, Operation::Register { header });
     }
 
-    /// Offers a portion with the signature of another one, and signed ones beyond the quota. Nobody has their chunks.
+    /// Offers one portion with a forged signature, and two signed portions that together exceed the
+    /// quota. No host has their chunks.
     fn offer_invalid_portions(&mut self, host: Host) {
         let peers = self.net.peers_of(host);
         let Some(to) = self.rng.pick(&peers).copied() else { return };

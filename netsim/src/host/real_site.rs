@@ -1,4 +1,5 @@
-//! Visits of the real site, as the daemon beside a balancer with routes makes them.
+//! Model of visits to the real site, which go through the balancer. The daemon on the balancer's
+//! host makes them if the balancer reports routes.
 
 use core::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::run::mesh::group;
 const VISIT_DURATION_MAX: Duration = Duration::from_millis(600);
 
 impl World {
-    /// Tells the daemon beside the balancer of the site, unless it knows.
+    /// Announces the site to the daemon on the balancer's host, unless the daemon already knows it.
     pub(super) fn announce_site(&mut self, host: Host) {
         let is_unknown = self.hosts[host]
             .daemon
@@ -30,14 +31,14 @@ impl World {
         }
     }
 
-    /// Whether users get a release that errs, and no other.
+    /// Whether the balancer sends traffic only to instances of a release that returns errors.
     pub(crate) fn serves_only_failing_release(&self) -> bool {
         let mut targets = self.balancer.iter().flat_map(SimulatedBalancer::targets).peekable();
         targets.peek().is_some()
             && targets.all(|(host, slot)| self.behavior(host, slot) == Some(ReleaseBehavior::Errs))
     }
 
-    /// Asks one instance of each release for the front page.
+    /// Requests the front page from one instance of each release.
     pub(crate) fn visit_real_site(&mut self, visitor: Host, request: &SiteVisitRequest) {
         let new = self
             .checker

@@ -1,4 +1,5 @@
-//! Model of a service and its balancer: what really runs, whatever the nodes believe.
+//! Model of a service instance. It holds the ground truth about what runs, whatever the nodes
+//! believe.
 
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ pub(crate) enum ProcessState {
     Ending(ReleaseId),
 }
 
-/// Answer of the agent to a balancer.
+/// Response of the agent to the balancer's agent check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AgentResponse {
     /// The daemon has not answered since it started.
@@ -43,9 +44,9 @@ pub(crate) enum AgentResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PortOwner {
     Own,
-    /// Another program will have the port when the next process starts.
+    /// Another process will have the port when the service next starts.
     Coveted,
-    /// Another program answers there for as long as the present process lives, which never gets ready.
+    /// Another process answers on the port. The current process of the service never gets ready.
     Taken,
 }
 
@@ -53,7 +54,7 @@ pub(crate) enum PortOwner {
 #[derive(Debug)]
 pub(crate) struct ServiceInstance {
     pub(crate) slot: Slot,
-    /// Whether the process was started as a spare, and no user was meant to reach it since.
+    /// Whether the process was started as a spare, and has not been opened to users since.
     pub(crate) is_hidden: bool,
     /// Whether the process ends because its slot is emptied.
     retires: bool,
@@ -64,41 +65,43 @@ pub(crate) struct ServiceInstance {
     pub(crate) drained: bool,
     /// Whether the agent took the service down, until it serves again.
     pub(crate) taken_down: bool,
-    /// Whether the agent has stopped the process, so that it alone brings the service back.
+    /// Whether the agent has stopped the process, so that only the agent can bring the service
+    /// back.
     stopped: bool,
-    /// Whether no balancer has sent to the service since it was taken down or started.
+    /// Whether no balancer has sent traffic to the service since it was taken down or started.
     pub(crate) awaits_traffic: bool,
     pub(crate) agent_response: AgentResponse,
-    /// Weight that the agent names when it asks for traffic.
+    /// Weight that the agent reports when it asks for traffic.
     pub(crate) weight: Weight,
     /// Hook that has succeeded last.
     pub(crate) last_hook: Option<TrafficHook>,
-    /// Whether a client keeps a connection to each process that has served, until that process ends.
+    /// Whether a client keeps a connection to each process that has served, until that process
+    /// ends.
     pub(crate) has_stream: bool,
-    /// Whether the present process has served.
+    /// Whether the current process has served.
     has_served: bool,
-    /// Whether the present process has been ready.
+    /// Whether the current process has been ready.
     pub(crate) was_ready: bool,
     watched: bool,
     pub(crate) starts: u64,
-    /// Belief of the daemon about the start on a shared socket.
+    /// What the daemon believes about the start on a shared socket.
     pub(crate) warm_up: WarmUp,
-    /// Real progress of that start.
+    /// Real progress of the start on a shared socket.
     pub(crate) socket_start: SocketStart,
     pub(crate) port: PortOwner,
-    /// Belief of the daemon about the port.
+    /// What the daemon believes about the port.
     port_check: PortCheck,
     /// Settings with which the process was last started.
     pub(crate) settings: Arc<DecryptedRevision>,
 }
 
-/// Consequence of an action.
+/// What the simulator must do after an action on the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FollowUp {
     Nothing,
     /// The process takes this step some time later.
     Later(ProcessStep),
-    /// The runtime answers at once.
+    /// The runtime reports this event at once.
     Report(ServiceEvent),
     /// The runtime copies the static files of this release.
     Assets(ReleaseId),
@@ -109,7 +112,8 @@ pub(crate) enum FollowUp {
 }
 
 impl ServiceInstance {
-    /// Returns an empty slot. Its processes have numbers above `after`, and other ones than those of the other slot.
+    /// Returns an empty slot. Its process numbers are above `after`, and never equal those of the
+    /// other slot.
     pub(crate) fn new(slot: Slot, after: u64) -> Self {
         Self {
             slot,
@@ -142,7 +146,8 @@ impl ServiceInstance {
         !self.drained && self.is_ready()
     }
 
-    /// Returns whether a drain has ended, so that the balancer is told to send nobody.
+    /// Returns whether a drain has finished, so that the agent tells the balancer to send no
+    /// traffic.
     pub(crate) fn is_out(&self) -> bool {
         self.drained && self.agent_response == AgentResponse::Down
     }
@@ -175,7 +180,7 @@ impl ServiceInstance {
         self.watched
     }
 
-    /// Returns whether the action takes away a service that serves, or may.
+    /// Returns whether the action stops or drains a process, which may be serving.
     pub(crate) fn is_disruptive(&self, action: &ServiceAction) -> bool {
         let alive = !matches!(self.process, ProcessState::None);
         alive
@@ -230,7 +235,7 @@ impl ServiceInstance {
                         | BalancerInstruction::Idle
                 );
                 self.is_hidden &= *balance != BalancerInstruction::Up;
-                // What is still wrong with the service is not the agent's doing.
+                // If the service is still down, the agent is not the cause.
                 self.taken_down &= self.drained || self.stopped;
                 self.awaits_traffic |= self.drained;
                 self.agent_response = match balance {

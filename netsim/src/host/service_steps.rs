@@ -1,4 +1,5 @@
-//! Life of a service: actions of its daemon, the time that each step takes, and probes.
+//! Drives a service over time: carries out the actions of its daemon, schedules each step of the
+//! process, and runs the probes.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -26,15 +27,14 @@ pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Additional time until a slow service is ready. It is still within its deadline of 20 s.
 const SLOW_START_DELAY: Duration = Duration::from_secs(10);
 
-/// Maximum time for which a wavering service is ready at first, and then is not.
+/// Longest time that a wavering service is ready at first. It is then unready for the same time.
 const WAVER_DURATION_MAX: Duration = Duration::from_secs(4);
 
-/// Time for which a release that crashes runs.
+/// Time from the start of a crashing release to its crash.
 const CRASH_DELAY: Duration = Duration::from_secs(30);
 /// Longest time in which a host copies the static files of a release.
 const ASSET_COPY_DURATION_MAX: Duration = Duration::from_secs(5);
 
-/// Longest time of a visit.
 const VISIT_DURATION_MAX: Duration = Duration::from_millis(50);
 
 impl World {
@@ -120,7 +120,8 @@ impl World {
         }
     }
 
-    /// Follows the agent's choice of the slot that serves. The checks of the other slot do not rely on this choice.
+    /// Follows the agent's choice of the slot that serves. The checks of the other slot do not rely
+    /// on this choice.
     pub(crate) fn sync_serving_slot(&mut self, host: Host) {
         let machine = &mut self.hosts[host];
         let Some(daemon) = machine.side_by_side().and(machine.daemon.as_ref()) else { return };
@@ -148,7 +149,8 @@ impl World {
         self.catalog.get(&release).map(|built| built.behavior)
     }
 
-    /// Returns the answer of an instance to a visit. The front page needs the database, and fails in a burst that spares no request.
+    /// Returns the response of an instance to a visit. The front page needs the database, and also
+    /// fails during a burst that fails all requests.
     pub(super) fn front_page(&self, host: Host, slot: Slot) -> VisitResponse {
         let (share, until) = self.conditions.burst;
         let is_down = self.now < self.conditions.database_down_until

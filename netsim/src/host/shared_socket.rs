@@ -1,7 +1,9 @@
-//! Start of an instance on a shared socket, where the other instance answers probes until the new one accepts connections.
+//! Start of an instance on a shared socket, where the old instance answers the probes until the new
+//! one accepts connections.
 //!
-//! The model covers what the rule Warm-up promises: the start that follows a trial under the same daemon, and takes no longer than
-//! that trial. After any other start, each probe reaches the instance that it is meant for.
+//! The model covers only the case that rule Warm-up promises: a start that follows a trial start
+//! under the same daemon, and takes no longer than the trial. After any other start, each probe
+//! reaches the instance that it is meant for.
 
 use core::time::Duration;
 
@@ -19,16 +21,18 @@ pub(crate) enum SocketStart {
     /// The instance answers its own probes.
     #[default]
     Answering,
-    /// The instance is on a socket of its own, and needs this time to get ready there.
+    /// The instance runs on a private socket for a trial, and needs this time to get ready there.
     Trial(ReleaseId, Duration),
     /// The instance has started on the shared socket, and accepts no connection yet.
     Warming,
 }
 
 impl SimulatedHost {
-    /// Records that a process has started. Returns the time until it accepts connections, at most `drawn`.
+    /// Records that a process has started. Returns the time until it accepts connections, at most
+    /// `drawn`.
     ///
-    /// The warm-up gets virtual time, because its clock does not count the sleep of a machine.
+    /// The warm-up is given virtual time and not the host's time, because its clock does not count
+    /// while a machine sleeps.
     pub(crate) fn started_on_socket(
         &mut self,
         now: Instant,

@@ -1,6 +1,8 @@
-//! Orderly shutdown of a machine, outside of any permit: each instance is drained and stopped, and then the power goes off.
+//! Clean shutdown of a machine without a permit: each instance is drained and stopped, and then the
+//! machine powers off.
 //!
-//! The node goes on meanwhile. As in the daemon, the runtime of its service takes no action any more, and reports nothing.
+//! The node keeps running meanwhile. As in the real daemon, the service runtime takes no further
+//! actions and reports nothing.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -22,7 +24,6 @@ use crate::run::mesh::{DRAIN_TIMEOUT, group};
 /// Longest time that a hook takes: some take longer than a shutdown allows.
 const HOOK_DURATION_MAX: Duration = Duration::from_secs(15);
 
-/// Shutdown that is under way.
 pub(crate) struct Shutdown {
     /// Start, in virtual time.
     began: Instant,
@@ -39,7 +40,8 @@ struct DrainingInstance {
 }
 
 impl World {
-    /// Begins to shut a machine down, which boots again `off_for` after the end. Returns whether its daemon hears of it.
+    /// Starts to shut down a machine, which boots again `off_for` after it powers off. Returns
+    /// whether its daemon is notified.
     pub(crate) fn shut_down(&mut self, host: Host, off_for: Duration) -> bool {
         let machine = &self.hosts[host];
         if machine.daemon.is_none() || machine.suspended.is_some() || machine.shutdown.is_some() {
@@ -66,12 +68,13 @@ impl World {
         };
         let settings = &self.catalog.get(&release)?.contents.service.as_ref()?.drain;
         let drain = ShutdownDrain::new(settings, self.balancer.is_some());
-        // Most instances have no slow request: the wait for it would hide a stop that comes too early for the balancer.
+        // Most instances have no slow request: the wait for it would hide a stop that comes too
+        // early for the balancer.
         let slowest = if self.rng.chance(1, 3) { DRAIN_TIMEOUT * 2 } else { Duration::ZERO };
         Some(DrainingInstance { drain, busy_until: self.now.after(self.random_up_to(slowest)) })
     }
 
-    /// Ends the present step of an instance, unless its daemon has ended since.
+    /// Finishes the current shutdown step of an instance, unless its daemon has ended since.
     pub(crate) fn end_shutdown_step(
         &mut self,
         host: Host,
@@ -125,7 +128,8 @@ impl World {
         let unready = ServiceEvent::Probed(Err(ProbeFailure::ShuttingDown));
         self.feed(host, node::Input::Service(slot.with_name(&group()), unready));
         let machine = &mut self.hosts[host];
-        // On a shared socket, both instances are one server of the balancer, and the chosen one holds its answer.
+        // On a shared socket, the balancer sees both instances as one server. The chosen instance
+        // holds the agent's response for both.
         let speaker = if machine.shares_socket() { machine.service.slot } else { slot };
         let instance = machine.instance_mut(speaker);
         (instance.agent_response, instance.drained) = (AgentResponse::Down, true);

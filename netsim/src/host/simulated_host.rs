@@ -27,13 +27,14 @@ const MILLION: u64 = 1_000_000;
 /// Sender of a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Requester {
-    /// An operator, who has made this number of attempts before, and tries another node if this one fails.
+    /// An operator, who has already tried this many times, and tries another node if this one
+    /// fails.
     Operator { tries: u32 },
     /// The follower on the same host, in this run.
     Follower { run: u64 },
 }
 
-/// Request to a daemon.
+/// Request that a daemon has not answered yet.
 #[derive(Debug)]
 pub(crate) struct OpenRequest {
     pub(crate) operation: Operation,
@@ -71,26 +72,26 @@ pub(crate) struct SimulatedHost {
     pub(crate) service: ServiceInstance,
     /// Instance in the other slot.
     pub(crate) spare: ServiceInstance,
-    /// Release of the site that the web server reads.
+    /// Release of the site of files that the web server serves.
     pub(crate) site: Option<ReleaseId>,
     /// Settings with which the daemon starts the service.
     pub(crate) process_settings: ProcessSettings,
-    /// Releases whose static files the service has got.
+    /// Releases whose static files the service has.
     pub(crate) assets: BTreeSet<ReleaseId>,
     /// Tasks that were started since the machine's last boot.
     pub(crate) tasks: BTreeMap<PermitId, HostTask>,
     pub(crate) once: OnceWorker,
     /// Last run of the job since the boot.
     pub(crate) job_run: Option<HostJobRun>,
-    /// Steady clock of the host at the start of the run, in microseconds.
+    /// Monotonic clock of the host at the start of the simulation, in microseconds.
     pub(crate) clock_offset: u64,
-    /// Millionths by which the steady clock runs faster than virtual time.
+    /// Parts per million by which the monotonic clock runs faster than virtual time.
     pub(crate) drift_ppm: i64,
     /// Seconds by which the wall clock is ahead.
     pub(crate) wall_ahead: i64,
-    /// Inputs that wait while the daemon is suspended.
+    /// Inputs that wait while the daemon is suspended. `None` if it is not suspended.
     pub(crate) suspended: Option<VecDeque<Input>>,
-    /// Orderly shutdown that is under way.
+    /// Clean shutdown in progress.
     pub(crate) shutdown: Option<Shutdown>,
     /// Maximum time of a sync, in milliseconds.
     pub(crate) sync_millis: u64,
@@ -172,7 +173,7 @@ impl SimulatedHost {
         u128::from(MILLION.saturating_add_signed(self.drift_ppm))
     }
 
-    /// Converts virtual time to the steady clock of this host.
+    /// Converts virtual time to the monotonic clock of this host.
     pub(crate) fn local_time(&self, now: Instant) -> Instant {
         let passed = u128::from(now.as_micros()) * self.clock_rate() / u128::from(MILLION);
         Instant::from_micros(self.clock_offset.saturating_add(passed as u64))

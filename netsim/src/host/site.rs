@@ -1,4 +1,5 @@
-//! Second group on the same hosts: a site of files, which a web server reads. It has no process, and survives its daemon.
+//! Model of a second group on the same hosts: a site of files, which a web server serves. The site
+//! has no process, and survives a crash of its daemon.
 
 use core::time::Duration;
 
@@ -40,7 +41,7 @@ impl World {
         }
     }
 
-    /// Tells the daemon of `host` a little later what has become of its site.
+    /// Reports an event of the site to the daemon of `host`, after a short delay.
     pub(crate) fn report_site_event(&mut self, host: Host, event: ServiceEvent) {
         let (delay, daemon_run) =
             (self.random_up_to(RESPONSE_DELAY_MAX), self.hosts[host].daemon_run);

@@ -13,7 +13,7 @@ use baton_release::portion::{Portion, PortionCommand, PortionEvent};
 use baton_rollout::agent::releases::{ManifestContents, StoreCommand, StoreEvent};
 use serde::Deserialize;
 
-/// Release as its publisher made it.
+/// Release as its publisher built it, and how its service behaves when it runs.
 #[derive(Clone, Debug)]
 pub(crate) struct SimulatedRelease {
     pub(crate) signed: SignedHeader,
@@ -37,7 +37,7 @@ pub(crate) enum ReleaseBehavior {
     Wavers,
     /// Gets ready, and answers requests with errors. Only a gate or the error guard notices that.
     Errs,
-    /// Gets ready, and fails every request, also that for its front page.
+    /// Gets ready, and fails every request, including those for its front page.
     Broken,
     /// Gets ready, and stops answering on all servers once most of them run it.
     Hangs,
@@ -69,7 +69,8 @@ struct StoredRelease {
 #[derive(Debug, Default)]
 pub(crate) struct SimulatedStore {
     releases: BTreeMap<ReleaseId, StoredRelease>,
-    /// Seeded releases that no `Retain` has named yet. They stay, as in the real store, because the daemon may not know them.
+    /// Seeded releases that no `Retain` has named yet. They stay, as in the real store, because the
+    /// daemon may not know them.
     newly_seeded: BTreeSet<ReleaseId>,
     /// Portions, each with the chunks that are here.
     portions: BTreeMap<ReleaseId, (Portion, BTreeSet<u32>)>,
@@ -96,7 +97,7 @@ impl SimulatedStore {
         self.portions.insert(id, (portion.clone(), (0..portion.chunks.len() as u32).collect_set()));
     }
 
-    /// Returns the portions that other nodes than `own` have offered.
+    /// Returns the portions that came from nodes other than `own`.
     pub(crate) fn received_portions(
         &self,
         own: NodeId,
@@ -121,7 +122,8 @@ impl SimulatedStore {
         }
     }
 
-    /// Returns the number of chunks of a release that are here; `None` if the release was not begun.
+    /// Returns the number of chunks of a release that are here; `None` if the release was not
+    /// begun.
     pub(crate) fn chunks_of(&self, release: ReleaseId) -> Option<usize> {
         self.releases.get(&release).map(|stored| stored.content.len())
     }
@@ -139,7 +141,8 @@ impl SimulatedStore {
         })
     }
 
-    /// Changes the bytes of some chunks that others have as well. Returns whether there are any.
+    /// Corrupts up to `count` chunks of the releases that also exist `elsewhere`. Returns whether
+    /// it corrupted any.
     pub(crate) fn corrupt_chunks(
         &mut self,
         rng: &mut Rng,
@@ -167,7 +170,7 @@ impl SimulatedStore {
         self.releases.iter().filter(|(_, stored)| stored.sealed).map(|(id, _)| *id)
     }
 
-    /// Returns the releases that this host can give to others.
+    /// Returns the sealed releases without corrupt chunks, which this host can send to others.
     pub(crate) fn intact(&self) -> impl Iterator<Item = ReleaseId> {
         let sound = |stored: &StoredRelease| stored.sealed && stored.corrupt.is_empty();
         self.releases.iter().filter(move |(_, stored)| sound(stored)).map(|(id, _)| *id)
@@ -189,7 +192,7 @@ impl SimulatedStore {
         self.releases.get(&release).is_some_and(|stored| !stored.corrupt.is_empty())
     }
 
-    /// Writes a verified chunk, if there is room prepared for its release.
+    /// Writes a verified chunk. Returns `false` if the store has not begun its release or portion.
     pub(crate) fn put(&mut self, object: ObjectId, index: u32) -> bool {
         if let Some((_, here)) = self.portions.get_mut(&object.release) {
             here.insert(index);
@@ -206,7 +209,7 @@ impl SimulatedStore {
         true
     }
 
-    /// Carries out a command. Returns the answer, for later.
+    /// Carries out a command. Returns the response, which the caller delivers later.
     pub(crate) fn execute(
         &mut self,
         catalog: &Catalog,

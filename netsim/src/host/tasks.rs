@@ -1,4 +1,4 @@
-//! Tasks of releases, as a host runs them. A task survives the daemon that has started it, and not its machine.
+//! Model of the tasks of releases. A task survives a crash of its daemon, but not of its machine.
 
 use core::time::Duration;
 
@@ -12,10 +12,9 @@ use crate::engine::world::World;
 use crate::faults::triggered_actions::TriggerEvent;
 use crate::run::mesh::site;
 
-/// Longest time that a task takes.
 const TASK_DURATION_MAX: Duration = Duration::from_secs(12);
 
-/// Longest time until the runtime has found out about a task.
+/// Longest time that the runtime takes to look up a task after a restart of the daemon.
 const LOOKUP_DELAY_MAX: Duration = Duration::from_millis(200);
 
 /// Task that a host has started.

@@ -1,4 +1,4 @@
-//! Users of the service: their requests, and what makes these fail.
+//! Model of user traffic: the requests that reach the balancer, and why they fail.
 
 use core::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::run::mesh::group;
 /// Share of the requests that need the database, in thousandths.
 const DATABASE_REQUEST_PERMILLE: u64 = 500;
 
-/// Requests that reach the balancer. Shares of failed ones are in thousandths.
+/// User traffic that reaches the balancer. All shares of failed requests are in thousandths.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct UserLoad {
@@ -24,17 +24,18 @@ pub(crate) struct UserLoad {
     pub(crate) rate: u64,
     /// Share that fails with any release.
     pub(crate) errors: u64,
-    /// Further share that fails with a release that errs.
+    /// Additional share that fails with a release whose behavior is "errs" or "broken".
     pub(crate) release_errors: u64,
-    /// Whether that release answers them with 404, as a site does that has vanished.
+    /// Whether the failing release answers these requests with 404, as if the site had vanished.
     pub(crate) refuses: bool,
-    /// Whether that release lets them hang, until their clients leave.
+    /// Whether the failing release lets these requests hang until their clients give up.
     pub(crate) hangs: bool,
-    /// Routes, all equally frequent, if the balancer tells them and has a site to visit. With none, it is like HAProxy.
+    /// Number of routes, which are all equally frequent. With 0, the balancer is like HAProxy: it
+    /// reports no routes, and has no site to visit.
     pub(crate) routes: u64,
-    /// Part of the site that a release which errs, and a burst, break.
+    /// Part of the site that a failing release or a burst of errors breaks.
     pub(crate) breaks: BrokenPart,
-    /// Whether that release only begins to err once no old server gets users.
+    /// Whether the failing release starts to return errors only once no old server gets traffic.
     pub(crate) is_late: bool,
     /// Host on which a further share fails with any release, and that share.
     pub(crate) bad_server: Option<(Host, u64)>,
@@ -49,7 +50,7 @@ pub(crate) struct UserLoad {
 pub(crate) enum BrokenPart {
     Everything,
     FirstRoute,
-    /// The front page, and only through the balancer. No user asks for it.
+    /// The front page, and only through the balancer. No user requests it.
     RealSite,
 }
 
@@ -73,15 +74,13 @@ impl Default for UserLoad {
 /// Causes of failed requests that are outside of the servers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ExternalConditions {
-    /// Time at which the database is back.
     pub(crate) database_down_until: Instant,
     /// Share of the requests that fail on all servers although their probes pass, and until when.
     pub(crate) burst: (u64, Instant),
-    /// Whether a release that errs has had all users at some time.
+    /// Whether a failing release has ever had all the traffic.
     pub(crate) failing_release_had_all_traffic: bool,
 }
 
-/// End of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestResult {
     Succeeded,
@@ -91,7 +90,7 @@ pub(crate) enum RequestResult {
 }
 
 impl UserLoad {
-    /// Draws the end of a request to an instance.
+    /// Draws the result of a request to an instance.
     pub(crate) fn serve(
         &self,
         now: Instant,
@@ -142,7 +141,8 @@ impl World {
         }
     }
 
-    /// Lets all instances of a release hang that does so once most servers have proved ready on it.
+    /// Once most servers have proved ready on a release with the behavior "hangs", makes all its
+    /// instances unready.
     pub(crate) fn trigger_hangs(&mut self) {
         let Some(group) = self.checker.newest().groups().get(&group()) else { return };
         let hangs = |release: &_| {

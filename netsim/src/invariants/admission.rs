@@ -1,6 +1,8 @@
-//! Rule Admission: no node takes its service down while unavailable ones use up the cap. The check uses the real state
-//! of the services: one counts if it has been down for longer than evidence is valid. A holder that has moved stays in
-//! D until its permit closes, and may move again, for example back.
+//! Rule Admission: no node takes its service down while unavailable servers use up the cap.
+//!
+//! The check uses the real state of the services. A service counts as unavailable if it has been
+//! down for longer than a health report is valid. A holder that has already taken its service down
+//! stays in D until its permit closes, and may do so again, for example to roll back.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -15,8 +17,8 @@ use crate::engine::event::Host;
 use crate::host::service::AgentResponse;
 use crate::host::simulated_host::SimulatedHost;
 
-/// Time after which a service that is down must be known: evidence may be 3 s old at `Begin` and its echo 5 s, and the
-/// step is written to disk first.
+/// Time after which the mesh must know that a service is down. A health report may be 3 s old at
+/// `Begin`, the echo of `Begin` may take 5 s, and the step is written to disk first.
 const DETECTION_DELAY_MAX: Duration = Duration::from_secs(10);
 
 pub(super) fn check(

@@ -1,5 +1,5 @@
-//! Rule Integrity: committed entries never differ, so two replicas that have applied the same index have the same
-//! state, byte for byte. All other rules rely on this.
+//! Rule Integrity: committed entries never differ, so two replicas that have applied the same index
+//! have the same state, byte for byte. All other rules rely on this.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,8 +9,8 @@ use baton_rollout::cluster::ClusterState;
 
 use crate::engine::event::Host;
 
-/// Number of states that are kept whole, as comparing two costs less than hashing one, and most hosts follow the log
-/// closely. Hosts further behind are compared by hash.
+/// Number of recent states that are kept in full. Comparing two states costs less than hashing one,
+/// and most hosts follow the log closely. Hosts further behind are compared by hash.
 const FULL_STATES_MAX: usize = 8;
 
 /// First state that any host had at each entry.
@@ -20,14 +20,15 @@ pub(super) struct StateHistory {
     full_states: VecDeque<ClusterState>,
 }
 
-/// Returns the hash of the whole state. It covers all entries before, as the state has the audit log's chain.
+/// Returns the hash of the whole state. It covers all entries before, as the state has the audit
+/// log's chain.
 fn hash(cluster: &ClusterState) -> [u8; 32] {
     *blake3::hash(&codec::encode(cluster)).as_bytes()
 }
 
 impl StateHistory {
-    /// Compares the state of `host` with the first one at the same entry. Returns the hash if `host` is the first
-    /// there.
+    /// Compares the state of `host` with the first one at the same entry. Returns the hash if
+    /// `host` is the first there.
     pub(super) fn check(
         &mut self,
         host: Host,

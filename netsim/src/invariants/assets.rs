@@ -1,5 +1,5 @@
-//! Rule Static files: no server gets a permit for a new release while a server that the leader knows to be in use lacks its
-//! static files.
+//! Rule Static files: no server gets a permit for a new release until every server that the leader
+//! knows to be in use has the static files of that release.
 
 use baton_base::id::NodeId;
 use baton_rollout::cluster::ClusterState;

@@ -1,10 +1,13 @@
-//! Rules Admission and Silence is not consent, at the leader: no grant and no `Begin` enters the log while nodes that
-//! cannot have been proven available use up the cap.
+//! The rules "Admission" and "Silence is not consent", checked at the leader: no grant and no
+//! `Begin` enters the log while nodes that cannot have been proven available use up the cap.
 //!
-//! The check finds these nodes by the real state of the simulation, without the code under test. Evidence ages from the
-//! question that it answers. So a node is unproven if, for longer than evidence is valid, its service or daemon was
-//! down, or questions or answers could not get through. The time of a decision is when its entry was first written
-//! anywhere. Nodes are counted, not hosts: one whose disk is lost still counts.
+//! The check finds these unproven nodes from the real state of the simulation, without the code
+//! under test. A health report ages from the time of the request that it answers. A node is
+//! therefore unproven if, for longer than a report is valid, its service or daemon was down, or
+//! requests or responses could not get through.
+//!
+//! The time of a decision is when its entry was first written to any disk. The check counts nodes
+//! and not hosts, so a node whose disk is lost still counts.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -22,13 +25,13 @@ use super::log::{CommittedCommand, DecisionContext};
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 
-/// Tolerance for different clocks while evidence ages.
+/// Tolerance for clock drift while a health report ages.
 const SLACK: Duration = Duration::from_millis(100);
 
-/// Period before a decision in which any limit may be the one that the decision used.
+/// A decision may have used any cap that was in force during this period before it.
 const LIMIT_WINDOW: Duration = Duration::from_secs(10);
 
-/// Checks the grants and begins between `before` and the judge's newest state.
+/// Checks the grants and begins between `before` and the checker's newest state.
 pub(super) fn check(
     checker: &InvariantChecker,
     now: Instant,
@@ -55,8 +58,9 @@ pub(super) fn check(
         };
         let begins = permit.has_begun() && old.and_then(nonce).is_none();
         let anew = !begins && permit.has_begun() && old.and_then(nonce) != nonce(permit);
-        // Another `Begin` needs no evidence if the service is down already, or if the holder has moved: it may move
-        // again, for example back.
+        // A repeated `Begin` needs no health reports if the service is already down, or if the
+        // holder has already taken it down under this permit. Such a holder may do so again, for
+        // example to roll back.
         let untouched = !checker.used_permits.contains(&permit.id);
         let takes_away =
             anew && untouched && serves_other_release(checker, hosts, permit, decided.at);
@@ -68,7 +72,8 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Checks a permit that was granted or begun (`what`) while the nodes `out` have permits that count.
+/// Checks a permit that was granted or begun (`what`) while the nodes `out` have permits that
+/// count.
 fn check_permit(
     checker: &InvariantChecker,
     now: Instant,
@@ -142,8 +147,8 @@ fn check_repair(
     ))
 }
 
-/// Returns whether the holder's service has served another release than that of its permit, for longer than evidence is
-/// valid.
+/// Returns whether the holder has served a release other than that of its permit, for longer than a
+/// health report is valid.
 fn serves_other_release(
     checker: &InvariantChecker,
     hosts: &[SimulatedHost],

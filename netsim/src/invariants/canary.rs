@@ -1,5 +1,5 @@
-//! Rule Shares: a new release gets no full weight before its last stage. No server becomes a canary behind a balancer that
-//! ignores weights, and no stage passes without its weight in the balancer.
+//! Rule Shares: a new release gets no full weight before its last stage. No server becomes a canary
+//! behind a balancer that ignores weights, and no stage passes without its weight in the balancer.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,8 @@ use crate::run::mesh::group;
 pub(super) struct ObservedWeights(BTreeSet<Weight>);
 
 impl InvariantChecker {
-    /// Records the weight with which the balancer sends to a server; `None` if it sends nothing at all.
+    /// Records the weight with which the balancer sends to a server; `None` if it sends nothing at
+    /// all.
     pub(crate) fn record_balancer_weight(
         &mut self,
         now: Instant,
@@ -35,7 +36,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks the log while the balancer has never followed any weight.
+    /// Checks that no server becomes a canary. Called while the balancer ignores weights.
     pub(crate) fn check_no_canary(&mut self) {
         let Some((_, rollout)) = canary_rollout(&self.newest) else { return };
         let mut steps = self.newest.permits().values().filter_map(|permit| permit.step());
@@ -45,7 +46,8 @@ impl InvariantChecker {
     }
 }
 
-/// Returns the rollout of a release that has never been meant for all users.
+/// Returns the active canary rollout, if it is the first of its release and has not reached its
+/// last stage.
 fn canary_rollout(cluster: &ClusterState) -> Option<(&Group, &Rollout)> {
     let group = cluster
         .groups()
@@ -56,7 +58,8 @@ fn canary_rollout(cluster: &ClusterState) -> Option<(&Group, &Rollout)> {
     (is_first && rollout.stage + 1 < group.policy.stages.len()).then_some((group, rollout))
 }
 
-/// Checks what the agent of `host` tells the balancer. A restored disk knows nothing of the rollout.
+/// Checks what the agent of `host` tells the balancer. A restored disk knows nothing of the
+/// rollout.
 pub(super) fn check_agent(
     cluster: &ClusterState,
     host: Host,

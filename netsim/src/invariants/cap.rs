@@ -1,5 +1,6 @@
-//! Rule Cap: D(S) never grows beyond the current k(S). In addition, every service that an agent has really taken down
-//! is in D.
+//! Rule Cap: in every state S of the log, D(S) never grows beyond the current k(S). D is the set of
+//! servers that count in the group and hold an open permit, and k is the cap. In addition, every
+//! service that an agent has really taken down is in D.
 
 use std::collections::BTreeSet;
 
@@ -54,8 +55,9 @@ pub(super) fn check_voter_majority(
     ))
 }
 
-/// Returns k of the group, from the text of the policy and the members that count, without the code of `fleet`, which
-/// may be wrong. The policy counts even where `fleet` refuses to let any node go.
+/// Returns k of the group. It is computed from the text of the policy and the members that count,
+/// independently of the code under test, which may be wrong. The policy applies even where that
+/// code lets no node go down.
 pub(super) fn limit(cluster: &ClusterState) -> u32 {
     policy_limit(cluster).max(super::rollback::limit(cluster))
 }
@@ -79,12 +81,12 @@ fn policy_limit(cluster: &ClusterState) -> u32 {
     };
     let limit = cap.split(',').map(part).min().flatten();
     let limit = limit.unwrap_or_else(|| panic!("what is a cap of {cap}?"));
-    // A percentage that only the absent servers bring down to 0 still lets one go.
+    // If a percentage rounds down to 0 only because servers are absent, it still allows one server.
     u32::try_from(limit.max(group.absent().count().min(1))).unwrap_or(u32::MAX)
 }
 
-/// Checks that D has not grown beyond k. If entries were skipped, permits may have come before the cap fell, so the
-/// higher cap counts.
+/// Checks that D has not grown beyond k. If entries were skipped, permits may have come before the
+/// cap fell, so the higher cap counts.
 pub(super) fn check_growth(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
     let one = after.applied() == before.applied().next();
     let limit = if one { limit(after) } else { limit(after).max(limit(before)) };

@@ -1,7 +1,9 @@
-//! Rule Closing: a permit closes by its holder's proof, by its holder's "never began", or by a named person's override,
-//! which must state that the node is fenced if the permit has begun. A permit never closes by time. The holder's
-//! statement is checked when it is made (see `proofs`): its service may have ended since, and then counts as down
-//! without a permit.
+//! Rule Closing: a permit closes only by its holder's proof, by its holder's statement "never
+//! began", or by the override of a named admin. If the permit has begun, the override must state
+//! that the node is fenced. A permit never expires.
+//!
+//! `proofs` checks the holder's statement at the time when it is made. The service may have ended
+//! since, and then counts as down without a permit.
 //!
 //! Only the committed command is checked. A request alone closes nothing, and excuses nothing.
 
@@ -82,7 +84,8 @@ fn check_holder_proof(
     let Some(machine) = hosts.iter().find(|machine| machine.config.node == permit.node) else {
         return Ok(());
     };
-    // Maintenance does not wait for a service that does not count. In quarantine, it may be catching up just now.
+    // Maintenance does not wait for a service that does not count. A service in quarantine may be
+    // catching up right now.
     if machine.service.taken_down && !machine.lost && !checker.returning.contains(&permit.node) {
         return Err("is closed while its service is down".to_owned());
     }

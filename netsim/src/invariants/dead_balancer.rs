@@ -1,5 +1,6 @@
-//! Rule Dead balancer: while the node beside the balancer is down, only a rollback takes servers out, until a person says that the
-//! balancer is off. That word ends when the node returns. `rollback` checks that the rollback does go on.
+//! Rule Dead balancer: while the node on the balancer's host is down, only a rollback takes servers
+//! out of service, until an admin declares that the balancer is off. The declaration ends when the
+//! node returns. `rollback` checks that the rollback does make progress.
 
 use core::time::Duration;
 
@@ -13,25 +14,27 @@ use crate::engine::world::World;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
-/// Time after which the last reading is too old for any decision that enters the log.
+/// Age from which the last balancer status is too old for any decision that enters the log.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(8);
 
-/// Time for which a holder may act on the word that a rollback goes on without the balancer.
+/// Time for which a holder may still act on the message that a rollback proceeds without the
+/// balancer.
 const BYPASS_GRACE_PERIOD: Duration = Duration::from_secs(20);
 
-/// Past of the node beside the balancer.
+/// Recent outages of the node on the balancer's host.
 #[derive(Debug, Default)]
 pub(crate) struct BalancerOutage {
     /// Time since which the node is down.
     since: Option<Instant>,
-    /// Last entry that a reading, a rollback or a person's word can justify.
+    /// Last log entry that a balancer status, a rollback or an admin's declaration can justify.
     justified: LogIndex,
-    /// Last time at which a rollback had no reading.
+    /// Last time at which a rollback had no balancer status.
     bypassed_at: Option<Instant>,
 }
 
 impl BalancerOutage {
-    /// Notes whether a leader passes the balancer over. A server can hear of that before the next tick of the balancer.
+    /// Records whether a leader bypasses the balancer. A server can learn of this before the next
+    /// tick of the balancer.
     pub(super) fn record_bypass(&mut self, now: Instant, hosts: &[SimulatedHost]) {
         let is_missing_status = |machine: &SimulatedHost| {
             let leader = machine
@@ -56,7 +59,7 @@ impl BalancerOutage {
     }
 }
 
-/// Follows the node beside the balancer. Called at each tick of the balancer.
+/// Tracks whether the node on the balancer's host is down. Called at each tick of the balancer.
 pub(crate) fn track_outage(world: &mut World) {
     let (now, name) = (world.now, group());
     let Some(machine) = world.shape.balancer.as_ref().map(|it| &world.hosts[it.host]) else {
@@ -77,7 +80,8 @@ pub(crate) fn track_outage(world: &mut World) {
     outage.record_bypass(now, &world.hosts);
 }
 
-/// Whether a server has got a permit for a restart that nothing justifies. A cap that admits all servers at once needs no reading.
+/// Whether a server has a restart permit that nothing justifies. A cap that admits all servers at
+/// once needs no balancer status.
 pub(super) fn has_unjustified_permit(world: &World, group: &Group) -> bool {
     let is_new = |permit: &Permit| {
         permit.id.granted_at > world.checker.balancer_outage.justified
@@ -94,7 +98,7 @@ pub(super) fn has_unjustified_permit(world: &World, group: &Group) -> bool {
         && cluster.permits().values().filter(|it| super::site::is_for_service(it)).any(is_new)
 }
 
-/// Whether the node beside the balancer runs, and its balancer still counts as off.
+/// Whether the balancer still counts as off although the node on its host runs.
 pub(crate) fn stays_off(world: &World) -> bool {
     let off = world.checker.newest().groups().get(&group()).map(|it| &it.balancers.off);
     world.hosts.iter().any(|machine| {

@@ -1,4 +1,5 @@
-//! Rules Ports and Leaving: a slot changes its port, and a server that counts leaves its group, only while it serves nobody.
+//! Rules Ports and Leaving: a slot changes its port, and a server that counts leaves its group,
+//! only while it serves nobody.
 
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::command::ClusterCommand;
@@ -10,7 +11,8 @@ use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
 impl InvariantChecker {
-    /// Checks a slot that is about to change its port. Under a permit, that may correct a port to which no balancer sends.
+    /// Checks a slot that is about to change its port. Under a permit, that may correct a port to
+    /// which no balancer sends.
     pub(crate) fn check_port_change(&mut self, machine: &SimulatedHost, host: Host, slot: Slot) {
         let (node, instance) = (machine.config.node, machine.instance(slot));
         let counts = self.newest.groups().get(&group()).is_some_and(|group| group.counts(node));
@@ -22,7 +24,7 @@ impl InvariantChecker {
     }
 }
 
-/// Checks the word of a holder that it has drained for good.
+/// Checks a holder's claim that it has drained for good.
 pub(super) fn check_left(machine: &SimulatedHost, host: Host) -> Result<(), String> {
     match machine.service.serves() {
         true => Err(format!("rule Leaving: host {host} leaves its group while it serves")),
@@ -30,7 +32,7 @@ pub(super) fn check_left(machine: &SimulatedHost, host: Host) -> Result<(), Stri
     }
 }
 
-/// Checks that no document by itself takes a server out that counts.
+/// Checks that a change of the group document alone never removes a server that counts.
 pub(super) fn check_command(
     before: &ClusterState,
     after: &ClusterState,

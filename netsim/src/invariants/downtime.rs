@@ -1,4 +1,4 @@
-//! Rule Downtime: a deployment restarts the last server of a group only with a person's consent.
+//! Rule Downtime: a deployment restarts the last server of a group only with an admin's consent.
 
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::permit::{Permit, PermitKind};

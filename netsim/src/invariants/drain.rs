@@ -1,6 +1,9 @@
-//! Rule Drain: a service stops only after its balancer has stopped sending to it, also for clients with a cookie. Only a
-//! holder that has heard nothing of the balancer for long may stop without that. A connection that stays open first gets the
-//! whole `drain.timeout`, and with `on_timeout = "fail"` only a rollback ends it.
+//! Rule Drain: a service stops only after its balancer has stopped sending traffic to it, including
+//! clients with a sticky cookie. The exception is a holder that has had no balancer status for a
+//! long time.
+//!
+//! A connection that stays open first gets the whole `drain.timeout`. With `on_timeout = "fail"`,
+//! only a rollback closes it.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -14,10 +17,10 @@ use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::{DRAIN_TIMEOUT, group};
 
-/// Time for which a holder must wait for news of the balancer.
+/// Time that a holder must wait for a balancer status before it stops without one.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Age from which a state of the balancer can no longer be on its way to a holder.
+/// Age from which a balancer status cannot still be on its way to a holder.
 const STATUS_DELIVERY_DELAY_MAX: Duration = Duration::from_secs(15);
 
 /// Drains, and their effect on the balancer.
@@ -35,7 +38,8 @@ impl Drains {
         self.last_without_traffic.insert(server, now);
     }
 
-    /// Returns whether no reading on its way can show that the balancer sends nothing to a server.
+    /// Returns whether the balancer has sent traffic to a server for so long that no status in
+    /// transit can say otherwise.
     pub(super) fn is_sent_to(&self, now: Instant, server: (Host, Slot)) -> bool {
         self.last_without_traffic
             .get(&server)

@@ -1,8 +1,10 @@
-//! Rule Integrity: the disk has what a node relies on. This covers a vote, the log that a voter acknowledges, the
-//! incarnation, the permit under which a service is taken down, and the release that is started.
+//! Rule Integrity: whatever a node relies on is on its disk first. This covers a vote, the log that
+//! a voter acknowledges, the incarnation, the permit under which a service is taken down, and the
+//! release that is started.
 //!
-//! The check runs at the moment of the message or action, so no crash has to fall into the gap. It also compares all
-//! promises with later messages: a voter must not vote twice in a term, even if its disk has forgotten the first vote.
+//! The check runs at the moment of the message or action, so it finds a missing sync without a
+//! crash at exactly that moment. It also compares all promises with later messages: a voter must
+//! not vote twice in a term, even if its disk has lost the first vote.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Consensus: each term has one leader, and a voter's id belongs to one node forever. A voter that returns under its
-//! old id has forgotten its votes.
+//! Consensus: each term has one leader, and a voter's id belongs to one node forever. A voter that
+//! returns under its old id has forgotten its votes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

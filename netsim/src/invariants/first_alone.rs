@@ -1,11 +1,12 @@
-//! Rule First alone: no server follows the first one of a rollout before that one has proved ready on the release.
+//! Rule First alone: the first server of a rollout must prove ready on the release before any other
+//! server gets a permit.
 
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::group::MemberState;
 
 use crate::run::mesh::group;
 
-/// Checks that no permit was granted beside that of the first server.
+/// Checks that no second permit was granted while the first server is unproven.
 pub(super) fn check(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
     let one = after.applied() == before.applied().next();
     let Some(group) = after.groups().get(&group()).filter(|_| one) else { return Ok(()) };

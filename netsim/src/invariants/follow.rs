@@ -1,5 +1,6 @@
-//! Rule Follow: followers roll a push out once, never over a later one, and not before the group that goes first runs it.
-//! `run::source` checks that the latest push gets its rollout.
+//! Rule Follow: followers roll out a push only once, never after a later push, and not before the
+//! preceding group (such as staging) runs it. `run::source` checks that the latest push gets its
+//! rollout.
 
 use baton_base::time::Instant;
 use baton_rollout::cluster::ClusterState;
@@ -10,9 +11,11 @@ use crate::run::mesh::group;
 /// Pushes of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Pushes {
-    /// Commit of each push, and the time from which it may be deployed, oldest first. A force push repeats a commit.
+    /// Commit of each push, and the time from which it may be deployed, oldest first. A force push
+    /// repeats a commit.
     due: Vec<(String, Instant)>,
-    /// Pushes that have had a rollout, in the order of those. The log itself forgets old rollouts.
+    /// Indexes of the pushes that have had a rollout, in rollout order. The log itself forgets old
+    /// rollouts.
     rolled_out: Vec<usize>,
 }
 

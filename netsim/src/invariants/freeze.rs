@@ -1,4 +1,5 @@
-//! Rule Freeze: in a freeze window, no rollout of a new release begins, and no next stage unless a person orders it.
+//! Rule Freeze: during a freeze window, no rollout of a new release begins. No next stage begins
+//! either, unless an admin promotes the rollout.
 
 use core::ops::Range;
 

@@ -1,5 +1,5 @@
-//! Rule Gates: a rollout goes on to the next stage only if a server has measured after the soak that the release passes, or a
-//! person orders it.
+//! Rule Gates: a rollout advances to the next stage only if the release passes a measurement that
+//! began after the soak, or if an admin says so.
 
 use baton_base::time::Instant;
 use baton_rollout::cluster::ClusterState;
@@ -8,10 +8,11 @@ use baton_rollout::cluster::gate::GatedStage;
 use super::InvariantChecker;
 use crate::run::mesh::group;
 
-/// Part of the soak that must be over by the clock of the simulation. Clocks of hosts drift.
+/// Part of the soak that must have passed in virtual time. It is below 1,000 because the clocks of
+/// hosts drift.
 const SOAK_PERMILLE: u32 = 999;
 
-/// Stage of the newest log, and what was measured of it.
+/// Current stage in the newest log, and its last passed measurement.
 #[derive(Debug, Default)]
 pub(super) struct GateHistory {
     /// Stage whose gates are measured, and the time since which all its servers run the release.

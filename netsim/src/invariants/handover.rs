@@ -1,5 +1,5 @@
-//! Rule Handover: no user reaches a new instance before it is proven, and no instance leaves before the other slot is seen to
-//! get traffic.
+//! Rule Handover: no user reaches a new instance before it is proven, and no instance leaves before
+//! the other slot is seen to get traffic.
 
 use core::time::Duration;
 
@@ -17,7 +17,8 @@ use crate::run::mesh::{BALANCER_DELAY, group};
 /// Rounding error of the clocks.
 const SLACK: Duration = Duration::from_millis(1);
 
-/// Facts about the last process of a slot. They stay true when the process fails, which its daemon may not know yet.
+/// Facts about the last process of a slot. They stay true when the process fails, which its daemon
+/// may not know yet.
 #[derive(Debug, Default)]
 pub(super) struct InstanceHistory {
     process: u64,
@@ -86,7 +87,8 @@ impl InvariantChecker {
         ))
     }
 
-    /// Checks an action that the agent of `host` is about to take. A restored disk does not know which slot serves.
+    /// Checks an action that the agent of `host` is about to take. A restored disk does not know
+    /// which slot serves.
     pub(super) fn check_handover(
         &self,
         machine: &SimulatedHost,
@@ -131,7 +133,8 @@ impl InvariantChecker {
         ))
     }
 
-    /// Returns whether an action takes a spare out of use that serves. Maintenance may do that at any time.
+    /// Returns whether an action takes a serving spare out of use. Maintenance may do so at any
+    /// time, and is not counted.
     pub(super) fn is_leaving(
         &self,
         machine: &SimulatedHost,

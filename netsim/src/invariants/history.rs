@@ -1,4 +1,5 @@
-//! Memory of the recent past: when services, daemons and connections failed, and how the cap changed.
+//! Memory of the recent past: when services, daemons and connections failed, and how the cap
+//! changed.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -28,7 +29,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Records that the daemon of `host` is silent.
+    /// Records that the daemon of `host` is unreachable.
     pub(crate) fn record_unreachable(&mut self, now: Instant, host: Host) {
         if let Some(node) = self.nodes.get(&host) {
             self.unproven_since.entry(*node).or_insert(now);

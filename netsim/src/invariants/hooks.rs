@@ -1,5 +1,6 @@
-//! Rules Drain and Closing for services with hooks: a service stops only after one hook has taken it out of use, and its
-//! holder claims success only after the other has put it back.
+//! Rules Drain and Closing for services with hooks. A service stops only after the `BeforeDrain`
+//! hook has taken it out of use. Its holder claims success only after the `AfterReady` hook has put
+//! it back.
 
 use baton_rollout::agent::controller::{ServiceAction, TrafficHook};
 use baton_rollout::cluster::command::CloseProof;

@@ -1,6 +1,7 @@
-//! Rule Jobs: no run of a job starts twice or beside another one, and each that does not succeed is reported.
+//! Rule Jobs: no run of a job starts twice or overlaps another run, and each run that does not
+//! succeed is reported.
 //!
-//! The simulator's only job is due each minute, so the judge needs no schedule.
+//! The simulator's only job is due each minute, so the checker needs no schedule.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,16 +17,16 @@ use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
-/// Seconds by which the decided runs may lag behind the leader's clock in a mesh without faults: a minute, and the time in which
-/// a run may begin.
+/// Seconds by which the decided runs may lag behind the leader's clock in a mesh without faults: a
+/// minute, and the time in which a run may begin.
 const LAG_MAX: u64 = 120;
 
-/// Real fate of all runs, each by its time.
+/// What really happened to each run, keyed by its due time.
 #[derive(Debug, Default)]
 pub(super) struct JobHistory {
     started: BTreeMap<u64, Host>,
     succeeded: BTreeSet<u64>,
-    /// Runs that the log has passed, and of which people have heard nothing yet.
+    /// Runs that the log has passed, and that have not been reported to admins yet.
     unreported: BTreeSet<u64>,
     /// Runs that the log has passed, and that no host has started.
     left_out: BTreeSet<u64>,
@@ -50,7 +51,7 @@ impl InvariantChecker {
                 "rule Jobs: host {host} starts the run at {due} twice, after host {earlier}"
             ));
         }
-        // Whoever removes a server says that it is gone.
+        // By removing a server, an admin states that it is gone.
         let is_running = |machine: &SimulatedHost| {
             machine.job_run.as_ref().is_some_and(|run| run.outcome.is_none())
                 && !self.newest.removed().contains_key(&machine.config.node)
@@ -93,7 +94,8 @@ impl JobHistory {
     /// Follows the log from `before` to `after`.
     ///
     /// # Errors
-    /// A run is over without success and without an event, or the log has a success that did not happen.
+    /// A run is over without success and without an event, or the log has a success that did not
+    /// happen.
     pub(super) fn follow(
         &mut self,
         before: &ClusterState,

@@ -1,4 +1,5 @@
-//! Rule Levels: until the level rises, every server can go back to its old daemon, and it rises only when none needs to.
+//! Rule Levels: until the level of the mesh rises, every server can downgrade to its old daemon.
+//! The level rises only when no server needs the old daemon.
 
 use core::time::Duration;
 
@@ -13,12 +14,14 @@ use super::InvariantChecker;
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 
-/// Time for which the leader may not know that a member has gone back: its last report may be this old, and was on its way before.
+/// Time for which the leader may not know that a member has downgraded: the member's last report
+/// may be that old, plus its time in transit.
 const DOWNGRADE_DETECTION_DELAY: Duration =
     HEALTH_REPORT_AGE_MAX.saturating_add(Duration::from_secs(1));
 
 impl InvariantChecker {
-    /// Records a command that was written to a disk for the first time. If it raises the level, no member may be behind.
+    /// Records a command that was written to a disk for the first time. If it raises the level, no
+    /// member may be behind.
     pub(super) fn check_level_raise(
         &mut self,
         now: Instant,
@@ -44,7 +47,8 @@ impl InvariantChecker {
 
     /// Checks that a batch has nothing that a daemon of the mesh's level cannot read.
     pub(super) fn check_stored_formats(&mut self, host: Host, batch: &WriteBatch) {
-        // A snapshot begins with a length. The same state is checked where it is kept by itself.
+        // A snapshot begins with a length, so it is skipped. The same state is checked under its
+        // own key.
         let frames = batch.writes.iter().filter(|(key, _)| *key != DiskKey::Snapshot);
         for (key, frame) in frames.filter_map(|(key, value)| Some((key, value.as_ref()?))) {
             if Level::for_frame(frame) > self.decided_level {
@@ -55,7 +59,8 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks that a node asks for nothing above the mesh's level, except for its rise.
+    /// Checks that a node proposes nothing above the mesh's level, except for the command that
+    /// raises the level.
     pub(super) fn check_sent_format(&mut self, host: Host, frame: &[u8], message: &Message) {
         let Message::Propose(signed) = message else { return };
         let raises = || signed.statement().is_ok_and(|it| it.command.new_level().is_some());
@@ -66,7 +71,8 @@ impl InvariantChecker {
         }
     }
 
-    /// Returns whether a daemon may fail to start, because it was put on a disk that has seen the level rise.
+    /// Returns whether a daemon may fail to start, because it was put on a disk that has seen the
+    /// level rise.
     pub(crate) fn is_too_old(&self, machine: &SimulatedHost) -> bool {
         machine.config.level < self.decided_level
     }

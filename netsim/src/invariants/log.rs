@@ -1,4 +1,5 @@
-//! The log as the hosts apply it: every change from one state to the next is checked.
+//! Follows the replicated log as the hosts apply it, and checks every change from one cluster state
+//! to the next.
 
 use std::collections::BTreeSet;
 
@@ -37,8 +38,8 @@ pub(super) struct CommittedCommand<'a> {
 }
 
 impl InvariantChecker {
-    /// Follows the log after a host has handled an input, but before its outputs take effect: the host acts by what its
-    /// log says now.
+    /// Follows the log after a host has handled an input. This must run before the outputs take
+    /// effect, because the host acts on its updated log.
     pub(crate) fn follow_log(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
         let daemon = hosts.get(host).and_then(|machine| machine.daemon.as_ref());
         if self.sampled {
@@ -93,7 +94,8 @@ impl InvariantChecker {
         };
         let decided = DecisionContext { at: now, unproven };
         self.decided.entry(index).or_default().push((bytes.to_vec(), decided));
-        // A leader proposes its own commands without a frame. They are seen here, on the first disk that has them.
+        // A leader proposes its own commands without a frame. They are seen here, on the first disk
+        // that has them.
         let own = |machine: &SimulatedHost| {
             machine.config.node == verified.by
                 && machine.daemon.as_ref().is_some_and(Node::is_leader)
@@ -101,8 +103,8 @@ impl InvariantChecker {
         let Some((proposer, machine)) = (0..).zip(hosts).find(|(_, machine)| own(machine)) else {
             return;
         };
-        // The leader may have made its proof before its slow disk wrote it, and the service may have changed since.
-        // Such a proof is recorded without a check.
+        // The leader may have made its proof before its slow disk wrote it, and the service may
+        // have changed since. Such a proof is recorded without a check.
         let readiness = self.readiness.get(&(proposer, machine.service.slot));
         let late = readiness.is_some_and(|it| it.went_down_recently(machine.local_time(now)));
         match &verified.command {

@@ -1,5 +1,5 @@
-//! Rule Closing, for maintenance: from the start of the work until it is over, nobody is sent to the server, whatever
-//! happens to its daemon.
+//! Rule Closing, for maintenance: the server gets no traffic from the start of the work until its
+//! end, whatever happens to its daemon.
 
 use baton_base::id::PermitId;
 use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
@@ -13,7 +13,8 @@ use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 
 impl InvariantChecker {
-    /// Records that a person begins to work on `host`, because its daemon says that nobody uses the server.
+    /// Records that an admin starts work on `host` because its daemon reports the server as unused.
+    /// Fails if the server still serves.
     pub(crate) fn record_work_start(
         &mut self,
         machine: &SimulatedHost,
@@ -29,7 +30,8 @@ impl InvariantChecker {
     }
 }
 
-/// Checks that a server which reports its reboot has rebooted. `before` is the state before the report.
+/// Checks that a server which reports its reboot has rebooted. `before` is the state before the
+/// report.
 pub(super) fn check_reboot(
     before: &ClusterState,
     hosts: &[SimulatedHost],
@@ -69,7 +71,8 @@ pub(super) fn check(
                 && maintenance.state == WorkState::Succeeded;
             reboots || !maintenance.state.is_over()
         });
-        // Before the log arrives, a disk from an older image cannot know of the maintenance: see docs/safety.md.
+        // Before the log arrives, a disk from an older image cannot know of the maintenance: see
+        // docs/safety.md.
         let daemon = machine.daemon.as_ref();
         let can_know = !machine.restored
             || daemon.is_some_and(|daemon| daemon.cluster().permits().contains_key(&permit.id));

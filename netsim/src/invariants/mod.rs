@@ -1,8 +1,12 @@
-//! Safety rules of `docs/safety.md`, checked after every event. Each has its own file, as have the properties of the
-//! consensus on which the rules rely.
+//! Checks the safety rules of `docs/safety.md` after every event. Each rule has its own file, and
+//! so do the consensus properties that the rules rely on.
 //!
-//! The judge sees more than any node does: every replica of the log, every frame, and the real state of each service.
-//! `log` follows the log, and `history` remembers what failed a short time ago.
+//! `InvariantChecker` sees more than any node does: every replica of the log, every frame, and the
+//! real state of each service. `log` follows the replicated log, and `history` remembers recent
+//! failures.
+//!
+//! As in `docs/safety.md`, D is the set of servers that count in the group and hold an open permit,
+//! and k is the cap.
 
 mod admission;
 mod agreement;
@@ -97,13 +101,16 @@ pub(crate) struct InvariantChecker {
     overridden: BTreeSet<PermitId>,
     /// Nodes that an operator has stated to be fenced.
     fenced: BTreeSet<NodeId>,
-    /// Nodes whose maintenance has ended while they did not count, and whose service has not served since. If one counts again
-    /// before that, it is down like any ill server.
+    /// Nodes whose maintenance ended while they did not count, and whose service has not served
+    /// since. If such a node counts again before it serves, it is down like any other unhealthy
+    /// server.
     returning: BTreeSet<NodeId>,
+    /// History of the cap: each change, with its time.
     cap_history: Vec<(Instant, u32)>,
     /// Start of each node's downtime. It never ends if the host has become another node.
     down_since: BTreeMap<NodeId, Instant>,
-    /// Time since which the service or the daemon of each node is down, so that it cannot be proven available.
+    /// Time since which the service or the daemon of each node is down, so that it cannot be proven
+    /// available.
     unproven_since: BTreeMap<NodeId, Instant>,
     /// Node that each host was at its last check.
     nodes: BTreeMap<Host, NodeId>,
@@ -114,14 +121,15 @@ pub(crate) struct InvariantChecker {
     readiness: BTreeMap<(Host, Slot), proofs::ReadinessHistory>,
     /// History of each instance on hosts with two slots.
     instances: BTreeMap<(Host, Slot), handover::InstanceHistory>,
-    /// Time at which each command was first written to a disk, and so was decided, by log index. Another one may be
-    /// committed there in the end.
+    /// Commands by log index, with the situation in which each was first written to a disk, and so
+    /// was decided. An index can have several, because another command may be committed there in
+    /// the end.
     decided: BTreeMap<LogIndex, Vec<(Vec<u8>, DecisionContext)>>,
     counted_since: BTreeMap<NodeId, Instant>,
     trigger_events: Vec<TriggerEvent>,
     /// Permits under which a service was taken down.
     used_permits: BTreeSet<PermitId>,
-    /// Permits under which people have begun to work on servers.
+    /// Permits under which an admin has started maintenance work.
     work_permits: BTreeSet<PermitId>,
     tasks: tasks::TaskHistory,
     pub(crate) site: site::SiteProgress,
@@ -139,7 +147,7 @@ pub(crate) struct InvariantChecker {
     pub(crate) forged: Option<ReleaseId>,
     /// Servers that an operator has admitted to the group's secrets.
     pub(crate) admitted: BTreeSet<NodeId>,
-    /// Servers that have the group's own lines, or may start without them.
+    /// Servers that have the group's config snippets, or may start without them.
     pub(crate) provisioned: BTreeSet<NodeId>,
     answers: responses::ResponseLedger,
     promises: durability::Promises,
@@ -150,7 +158,7 @@ pub(crate) struct InvariantChecker {
     pub(crate) sampled: bool,
     /// Log index of the last sample.
     sampled_at: LogIndex,
-    /// Most services of members that were down at once while permits were open, in samples.
+    /// Highest number of services of members that any sample saw down while permits were open.
     pub(crate) most_down: usize,
 }
 
@@ -285,7 +293,7 @@ impl InvariantChecker {
         self.newest.applied()
     }
 
-    /// Records the answer of `host` to a request made when the log ended at `since`.
+    /// Records the response of a daemon to a request that was made when the log ended at `since`.
     pub(crate) fn on_response(
         &mut self,
         machine: &SimulatedHost,
@@ -315,7 +323,7 @@ impl InvariantChecker {
         core::mem::take(&mut self.trigger_events)
     }
 
-    /// Returns k of the group.
+    /// Returns the cap k of the group.
     pub(crate) fn limit(&self) -> u32 {
         cap::limit(&self.newest)
     }
@@ -425,7 +433,8 @@ impl InvariantChecker {
             let drained = self.drains.check(now, (host, slot), machine, action);
             return self.check(drained);
         }
-        // A stale service that maintenance has taken out of use is replaced without a further permit.
+        // A stale service that maintenance has taken out of use is replaced without a further
+        // permit.
         let step = site::service_permit(&self.newest, machine.config.node).and_then(|it| it.step());
         if *action == ServiceAction::Stop && machine.service.is_out() && step.is_none() {
             return;
@@ -448,7 +457,7 @@ impl InvariantChecker {
     }
 }
 
-/// Returns the permit under which a node begins by writing this value.
+/// Returns the permit that this disk write records as begun, if any.
 fn begun_permit(key: &DiskKey, value: Option<&[u8]>) -> Option<PermitId> {
     match key {
         DiskKey::Journal(name) if *name == group() => {
@@ -459,8 +468,8 @@ fn begun_permit(key: &DiskKey, value: Option<&[u8]>) -> Option<PermitId> {
     }
 }
 
-/// Decodes the frames that the judge needs: applications, messages of voters, and proposals to the leader. Most frames
-/// are others, and cost nothing here.
+/// Decodes only the frames that the checker needs: join requests, consensus messages, and proposals
+/// to the leader. Most frames are of other kinds, and are skipped without decoding.
 fn decode_relevant(frame: &[u8]) -> Option<Message> {
     // The first byte is the version, the second one the variant.
     const APPLY: u8 = 1;
@@ -482,7 +491,7 @@ mod tests {
     use crate::run::mesh::{MeshFixture, TokenVoters};
     use crate::run::shape::MeshShape;
 
-    /// If the number of a variant changed, the judge would silently ignore its frames.
+    /// If the number of a variant changed, the checker would silently ignore its frames.
     #[test]
     fn checker_decodes_the_intended_message_variants() {
         let mut rng = Rng::new(1);

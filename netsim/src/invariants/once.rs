@@ -5,7 +5,6 @@ use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 
 impl InvariantChecker {
-    /// Checks the start of the worker on `host`.
     pub(crate) fn check_once_start(&mut self, hosts: &[SimulatedHost], host: Host) {
         if let Some(other) =
             (0..hosts.len()).find(|other| *other != host && hosts[*other].once.is_running)

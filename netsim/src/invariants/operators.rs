@@ -1,4 +1,4 @@
-//! Property: no order takes effect that no operator has signed.
+//! Property: an operator command takes effect only if an operator has signed it.
 
 use baton_rollout::cluster::AppliedEntry;
 use baton_rollout::cluster::signed_command::VerifiedCommand;

@@ -1,4 +1,5 @@
-//! Rule Own work: a key that may only deploy steers its own rollouts, and passes nothing but an awaited approval.
+//! Rule Own work: a key that may only deploy controls only its own rollouts. It may promote one
+//! only to give an approval that the rollout waits for.
 
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::command::{ClusterCommand, RolloutOperation};

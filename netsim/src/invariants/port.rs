@@ -1,4 +1,4 @@
-//! Rule Port: no service asks for users while another program answers at its port.
+//! Rule Port: no service asks for traffic while another process answers on its port.
 
 use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 

@@ -1,11 +1,12 @@
-//! Rule Portions: a server stores chunks without a release only for a publisher, and within its quota.
+//! Rule Portions: a server stores chunks ahead of their release only if a publisher has signed
+//! them, and only within its quota.
 
 use baton_base::id::ReleaseId;
 use baton_release::portion::{Portion, QUOTA_BYTES};
 
 use crate::engine::event::Host;
 
-/// Checks the portions for which the store of `host` has made a place.
+/// Checks the portions for which the store of `host` has reserved space.
 pub(crate) fn check<'a>(
     host: Host,
     held: impl Iterator<Item = (ReleaseId, &'a Portion)>,

@@ -1,5 +1,7 @@
-//! Rules Convergence and Absence: a server that comes back brings no stale release to the users, and only a few servers leave the
-//! count by themselves, none of which gets users.
+//! Rule Convergence: a server that comes back does not serve a stale release.
+//!
+//! Rule Absence: only a few servers become absent, which means that they automatically stop
+//! counting in the group. A server that gets traffic never becomes absent.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -28,7 +30,7 @@ const LOG_WAIT_DURATION: Duration = Duration::from_secs(10);
 pub(super) struct DaemonStartTimes(pub(super) BTreeMap<Host, Instant>);
 
 impl DaemonStartTimes {
-    /// Checks an action by which a service that has no users comes back.
+    /// Checks an action that brings a service without traffic back into use.
     pub(super) fn check(
         &self,
         now: Instant,

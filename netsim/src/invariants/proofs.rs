@@ -1,6 +1,8 @@
-//! Rule Closing, at the holder: a service is reported ready only after it was so for `min_healthy`, on the named
-//! release and without a restart. The balancer must also have been seen to send to it again or, if no node reads the
-//! balancer, have had its delay.
+//! Rule Closing, at the holder: a service is reported ready only after it has been ready for
+//! `min_healthy`, on the named release and without a restart.
+//!
+//! The balancer must also have been seen to send traffic to the service again. If no node polls the
+//! balancer, the balancer delay must have passed instead.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -20,20 +22,19 @@ use crate::run::mesh::{BALANCER_DELAY, group};
 /// Rounding error of the clocks.
 const SLACK: Duration = Duration::from_millis(1);
 
-/// Longest sleep of a machine that a holder may count as time in which its service was ready: two probes, each with its
-/// interval and timeout.
+/// Longest sleep of a machine that a holder may count as time in which its service was ready: two
+/// probes, each with its interval and timeout.
 const UNNOTICED_SLEEP_MAX: Duration = Duration::from_secs(3);
 
-/// Longest time that a slow disk may hide a leader's own proposal from the judge.
+/// Longest time that a slow disk may hide a leader's own proposal from the checker.
 const PROPOSAL_DELAY_MAX: Duration = Duration::from_secs(5);
 
-/// Recent state of a service, by the clock of its host. This clock includes sleep, but a sleep longer than
-/// [`UNNOTICED_SLEEP_MAX`] counts as an interruption.
+/// Recent state of a service, by the clock of its host. This clock includes sleep, but a sleep
+/// longer than [`UNNOTICED_SLEEP_MAX`] counts as an interruption.
 #[derive(Debug, Default)]
 pub(super) struct ReadinessHistory {
     /// Process that is ready, and since when.
     ready: Option<(u64, Instant)>,
-    /// Time since which the service is not ready any more.
     unready_since: Option<Instant>,
     /// Time since which the balancer is told to send.
     up_since: Option<Instant>,
@@ -78,14 +79,15 @@ impl ReadinessHistory {
         self.ready.filter(|_| well).map(|(_, since)| local.since(since))
     }
 
-    /// Returns whether the service went down so recently that a leader's earlier proof may be seen only now.
+    /// Returns whether the service went down so recently that a leader's earlier proof may be seen
+    /// only now.
     pub(super) fn went_down_recently(&self, local: Instant) -> bool {
         let lately = |(_, over): (_, Instant)| local.since(over) <= PROPOSAL_DELAY_MAX;
         self.up_since.is_none() && self.was_up.is_some_and(lately)
     }
 
-    /// Returns how long the balancer has been told to send. A period that ends right now counts, because the messages
-    /// and actions of one moment arrive here in any order.
+    /// Returns how long the balancer has been told to send. A period that ends right now counts,
+    /// because the messages and actions of one moment arrive here in any order.
     pub(super) fn up_for(&self, local: Instant) -> Option<Duration> {
         let just_over = self.was_up.filter(|(_, over)| *over == local).map(|(since, _)| since);
         self.up_since.or(just_over).map(|since| local.since(since))

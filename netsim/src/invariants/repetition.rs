@@ -1,4 +1,5 @@
-//! Rule Repetition: an order that is given again neither reverses nor doubles the rollout under way.
+//! Rule Repetition: repeating an operator command neither reverses nor duplicates the active
+//! rollout.
 
 use baton_base::level::Level;
 use baton_rollout::cluster::ClusterState;
@@ -7,7 +8,7 @@ use baton_rollout::cluster::rollout::RolloutPhase;
 
 use crate::run::mesh::group;
 
-/// Checks what one command has made of the rollout that was under way.
+/// Checks how one command has changed the active rollout.
 pub(super) fn check(
     before: &ClusterState,
     after: &ClusterState,

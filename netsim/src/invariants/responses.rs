@@ -1,8 +1,9 @@
-//! Answers to operators: each must equal the result that a sequential `fleet` has for the operator's own request, at an
-//! entry committed between request and answer. (Linearizability, as Herlihy and Wing define it, for a known order of
-//! events.)
+//! Linearizability of the responses to operators, as Herlihy and Wing define it, for a known order
+//! of events.
 //!
-//! The judge passes in the log, entry by entry, each with its result.
+//! Each response must equal the result of applying the operator's own command to the cluster state,
+//! at a log entry that was committed between request and response. The checker passes in the log
+//! entry by entry, each with its result.
 
 use baton_base::id::{LogIndex, NodeId, NodeName};
 use baton_base::level::Level;
@@ -16,7 +17,6 @@ use baton_rollout::cluster::settings::SettingsCommand;
 use baton_rollout::cluster::signed_command::VerifiedCommand;
 use baton_rollout::cluster::{AppliedEntry, ClusterState};
 
-/// Committed request, with its result.
 #[derive(Debug)]
 struct CommittedRequest {
     index: LogIndex,
@@ -25,24 +25,25 @@ struct CommittedRequest {
     expected: Result<OperationResponse, OperationError>,
 }
 
-/// Answer that no entry explains yet.
+/// Response that has not been matched with a log entry yet.
 #[derive(Debug)]
 struct UnmatchedResponse {
     by: NodeId,
     operation: Operation,
     response: Result<OperationResponse, OperationError>,
-    /// End of the log at the request, and at the answer.
+    /// End of the log at the time of the request, and at the time of the response.
     span: (LogIndex, LogIndex),
 }
 
-/// Committed requests, and the answers that they must explain.
+/// Committed requests, and the responses that they must explain.
 #[derive(Debug, Default)]
 pub(super) struct ResponseLedger {
     requests: Vec<CommittedRequest>,
     responses: Vec<UnmatchedResponse>,
-    /// Ranges of the log that the judge has not seen: after the first index, up to the second.
+    /// Ranges of the log that the checker has not seen: after the first index, up to the second.
     skipped: Vec<(LogIndex, LogIndex)>,
-    /// Answers that the log explains; `excused` counts those that a skipped range excuses.
+    /// Number of responses that the log explains. `excused` counts those that fall into a skipped
+    /// range.
     pub(super) explained: u64,
     pub(super) excused: u64,
 }
@@ -63,7 +64,7 @@ impl ResponseLedger {
         self.skipped.push((after, until));
     }
 
-    /// Records the answer of a node to an operator; `replica` is the node's state.
+    /// Records the response of a node to an operator. `replica` is the node's state.
     pub(super) fn record_response(
         &mut self,
         by: NodeId,
@@ -87,8 +88,8 @@ impl ResponseLedger {
         self.responses.push(UnmatchedResponse { by, operation, response, span });
     }
 
-    /// Checks all recorded answers. `newest` is the furthest state of any host, so it has whatever a node knew when it
-    /// answered, and no answer stays open.
+    /// Checks all recorded responses. `newest` is the most advanced state of any host. It contains
+    /// whatever a node knew when it responded, so every response can be checked right away.
     pub(super) fn check(&mut self, newest: &ClusterState) -> Result<(), String> {
         for given in core::mem::take(&mut self.responses) {
             if given.span.1 > newest.applied() {
@@ -124,7 +125,8 @@ impl ResponseLedger {
     }
 }
 
-/// Whether an order is refused before the log, because the server's key may release nothing, or is no operator.
+/// Whether a command was rejected before it reached the log, because the server's key may release
+/// nothing or is not an operator's key.
 pub(super) fn is_missing_permission(
     key: Option<&Signer>,
     operation: &Operation,
@@ -139,7 +141,8 @@ pub(super) fn is_missing_permission(
     }
 }
 
-/// Whether the answer rightly says that the mesh, as the node knows it, is below the level of the order.
+/// Whether the response correctly says that the command needs a higher level than the node knows
+/// the mesh to have.
 fn needs_level(
     replica: &ClusterState,
     response: &Result<OperationResponse, OperationError>,
@@ -206,7 +209,8 @@ fn matches_operation(
     }
 }
 
-/// Returns whether an operation removes a voter. A node refuses that by itself if the mesh would lose its majority.
+/// Returns whether an operation removes a voter. A node refuses that by itself if the mesh would
+/// lose its majority.
 fn removes_voter(cluster: &ClusterState, operation: &Operation) -> bool {
     let Operation::Remove { node: name, .. } = operation else { return false };
     cluster.voters().all().any(|(_, node)| has_name(cluster, &node, name))
@@ -217,8 +221,8 @@ fn has_name(cluster: &ClusterState, node: &NodeId, name: &NodeName) -> bool {
     known.is_some_and(|member| member.name == *name)
 }
 
-/// Returns whether `operation` names something unknown to the node that was asked. Such a node refuses without a log
-/// entry.
+/// Returns whether `operation` names something that the receiving node does not know. The node then
+/// rejects it without a log entry.
 fn is_unknown(replica: &ClusterState, operation: &Operation) -> bool {
     match operation {
         Operation::Remove { node, .. }
@@ -250,7 +254,7 @@ fn is_unknown(replica: &ClusterState, operation: &Operation) -> bool {
     }
 }
 
-/// Returns the answer that an operator must get for the result of an entry.
+/// Returns the response that an operator must get for the result of an entry.
 fn expected_response(
     outcome: Result<Vec<ClusterEvent>, CommandRejection>,
 ) -> Result<OperationResponse, OperationError> {

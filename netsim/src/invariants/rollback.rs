@@ -1,5 +1,7 @@
-//! Rules Way back and Correction: a rollback goes past servers that are down, but leaves the last serving one alone, and a
-//! deployment replaces only a rollout that stands still because it has failed.
+//! Rule Way back: a rollback does not wait for servers that are down, but does not take down the
+//! last serving server.
+//!
+//! Rule Correction: a deployment replaces only a rollout that is stuck because it has failed.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -20,17 +22,19 @@ use crate::engine::world::World;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
-/// Proof of a release that has served before.
+/// Time for which a release that has served before must be ready to be proven.
 const SHORT_PROOF_DURATION: Duration = Duration::from_secs(2);
-/// Time for which a holder may still act on a `Begin`, or the log get a decision, from before the end of a rollback.
+/// Time after the end of a rollback in which a holder may still act on one of its `Begin` entries,
+/// or one of its decisions may still enter the log.
 const ROLLBACK_GRACE_PERIOD: Duration = Duration::from_secs(20);
 
-/// Last times at which the group was going back, and at which its last server was allowed to.
+/// Last times at which the group was rolling back, and at which its last server was allowed to go
+/// down.
 #[derive(Debug, Default)]
 pub(super) struct RollbackHistory {
     last_rollback_at: Option<Instant>,
     downtime_allowed_at: Option<Instant>,
-    /// Releases to which the group has gone back.
+    /// Releases to which the group has rolled back.
     targets: BTreeSet<ReleaseId>,
 }
 
@@ -52,7 +56,7 @@ pub(super) fn limit(cluster: &ClusterState) -> u32 {
 }
 
 impl RollbackHistory {
-    /// Notes a state of the log that holds now, or has held until now.
+    /// Records a state of the log that is current, or was current until now.
     pub(super) fn record(&mut self, now: Instant, cluster: &ClusterState) {
         let Some((group, rollout)) = active_rollback(cluster) else { return };
         self.last_rollback_at = Some(now);
@@ -75,7 +79,8 @@ impl InvariantChecker {
             .is_some_and(|it| self.now.since(it) <= ROLLBACK_GRACE_PERIOD)
     }
 
-    /// Judges a permit of a rollback whose holder goes while the cap is used up by `out`; `None` for any other permit.
+    /// Checks a permit of a rollback whose holder goes down although `out` already uses up the cap.
+    /// Returns `None` for any other permit.
     pub(super) fn check_rollback_permit(
         &self,
         permit: &Permit,
@@ -96,7 +101,8 @@ impl InvariantChecker {
         })
     }
 
-    /// Returns how long a release must be ready to be proven. A holder may still believe in a rollback that has ended.
+    /// Returns how long a release must be ready to be proven. A holder may still believe in a
+    /// rollback that has ended.
     pub(super) fn min_healthy(&self, release: Option<ReleaseId>) -> Duration {
         let usual =
             self.newest.groups().get(&group()).map(|it| it.policy.min_healthy).unwrap_or_default();
@@ -106,7 +112,7 @@ impl InvariantChecker {
     }
 }
 
-/// Whether a rollback has no permit, although two servers serve and one of them could go back.
+/// Whether a rollback has no permit, although two servers serve and one of them could roll back.
 pub(super) fn is_stuck(world: &World, _: &Group) -> bool {
     let cluster = world.checker.newest();
     let Some((group, rollout)) = active_rollback(cluster).filter(|(_, it)| it.may_start()) else {

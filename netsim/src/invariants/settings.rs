@@ -1,4 +1,5 @@
-//! Rules Settings and Secrets: failed settings do not stay, and only servers that an operator has admitted can read a variable.
+//! Rules Settings and Secrets: failed settings do not stay, and only servers that an operator has
+//! admitted can read a variable.
 
 use baton_protocol::node::settings::ProcessSettings;
 use baton_rollout::cluster::ClusterState;
@@ -24,7 +25,8 @@ pub(super) fn check_author(verified: &VerifiedCommand) -> Result<(), String> {
     }
 }
 
-/// Returns why a service of a group at rest is not on the settings in force.
+/// Returns a description of the mismatch if the service of an idle group does not run with the
+/// settings in force.
 pub(crate) fn revision_mismatch(
     cluster: &ClusterState,
     host: Host,
@@ -38,7 +40,7 @@ pub(crate) fn revision_mismatch(
 }
 
 impl InvariantChecker {
-    /// Checks the settings that a daemon has opened.
+    /// Checks the settings that a daemon has decrypted.
     pub(crate) fn check_decrypted_settings(
         &mut self,
         host: Host,
@@ -62,7 +64,7 @@ impl InvariantChecker {
         offer: &ProcessSettings,
     ) {
         let group = machine.daemon.as_ref().and_then(|it| it.cluster().groups().get(&group()));
-        // A server that has started before there were lines goes on.
+        // A server that started before the group had config snippets may keep running.
         if self.provisioned.insert(machine.config.node)
             && group.is_some_and(|it| it.settings.lines.is_some())
         {

@@ -1,5 +1,5 @@
-//! Rule Shutdown: when its machine shuts down, a service stops only after its balancer has stopped sending to it, and after its
-//! requests are answered or have had `drain.timeout`.
+//! Rule Shutdown: when its machine shuts down, a service stops only after its balancer has stopped
+//! sending to it, and after its requests are answered or have had `drain.timeout`.
 
 use core::time::Duration;
 
@@ -32,7 +32,7 @@ impl InvariantChecker {
     }
 }
 
-/// Checks that a holder does not put the shutdown of its machine down to its release.
+/// Checks that a holder does not blame its release for the shutdown of its machine.
 pub(super) fn check_failure(host: Host, reason: &str) -> Result<(), String> {
     match reason.contains(REASON) {
         true => Err(format!(

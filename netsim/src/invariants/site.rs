@@ -1,5 +1,7 @@
-//! Rules for the site of files beside the service. Switch: its server stays in use, and moves only under a permit. Cap: one
-//! server moves at a time. Tasks: a task for each server is done only when it has succeeded on each.
+//! Rules for the site of files that shares its hosts with the service:
+//! - Switch: a server stays in use, and switches its files only under a permit.
+//! - Cap: one server switches at a time.
+//! - Tasks: a per-server task is done only when it has succeeded on each server.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +20,13 @@ use crate::run::mesh::site;
 /// Real progress of the site.
 #[derive(Debug, Default)]
 pub(crate) struct SiteProgress {
-    /// Permits that were ever granted for it.
+    /// Permits that were ever granted for the site.
     pub(super) permits: BTreeSet<PermitId>,
     /// Nodes on which the task of a release has succeeded.
     pub(crate) migrated: BTreeSet<(ReleaseId, NodeId)>,
 }
 
-/// Returns whether a permit concerns the service: it is for that, or for the whole server.
+/// Returns whether a permit concerns the service, which includes permits for the whole server.
 pub(crate) fn is_for_service(permit: &Permit) -> bool {
     permit.group() != Some(&site())
 }
@@ -107,7 +109,7 @@ impl SiteProgress {
     }
 }
 
-/// Returns the release under way, if the log says that its task is done.
+/// Returns the release of the active rollout, if the log says that its task is done.
 fn migrated_release(group: &Group) -> Option<ReleaseId> {
     let is_done = |task: &RolloutTask| task.outcome == Some(TaskOutcome::Succeeded);
     group.active().filter(|it| it.tasks.iter().any(is_done)).map(|it| it.release)

@@ -1,5 +1,5 @@
-//! Rule Switch: green gets no user before the switch is in the log, the switch names only proven servers, and blue stays in
-//! use until the second step.
+//! Rule Switch: green gets no user before the switch is in the log, the switch names only proven
+//! servers, and blue stays in use until the second step.
 
 use core::time::Duration;
 
@@ -26,7 +26,8 @@ fn active(cluster: &ClusterState) -> Option<&Rollout> {
 }
 
 impl InvariantChecker {
-    /// Checks an action that the agent of `host` is about to take. A restored disk does not know which slot serves.
+    /// Checks an action that the agent of `host` is about to take. A restored disk does not know
+    /// which slot serves.
     pub(super) fn check_switch_step(
         &self,
         machine: &SimulatedHost,

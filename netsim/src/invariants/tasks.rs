@@ -1,5 +1,5 @@
-//! Rule Tasks: a task of a release starts once, unless it has failed or a person orders it again. No service starts a
-//! release before the tasks that must run first.
+//! Rule Tasks: a task of a release starts only once, unless it has failed or an admin requests it
+//! again. No service starts a release before the tasks that must run first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,7 +82,7 @@ impl TaskHistory {
         }
     }
 
-    /// Follows the orders of people, unless they were refused.
+    /// Applies the effects of operator commands, unless they were rejected.
     fn apply(&mut self, before: &ClusterState, after: &ClusterState, command: &ClusterCommand) {
         let last = |cluster: &ClusterState| {
             cluster
@@ -129,7 +129,7 @@ impl TaskHistory {
         }
     }
 
-    /// Checks that the tasks before `release` are done when a service starts it.
+    /// Checks that the tasks which must run before `release` are done when a service starts it.
     pub(super) fn check_service_start(
         &self,
         cluster: &ClusterState,

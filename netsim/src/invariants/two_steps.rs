@@ -1,7 +1,9 @@
-//! Rule Two steps: a holder moves only on the echo of its own request, which is the committed `Begin`. The request must
-//! be from the same run of the daemon and recent by its own clock, and the permit still open.
+//! Rule Two steps: a holder moves, which means that it takes its service down, only after it sees
+//! the echo of its own request. The echo is the committed `Begin`. The request must come from the
+//! same run of the daemon and be recent by the holder's clock, and the permit must still be open.
 //!
-//! The holder accepts the echo when it records that it has begun. The first step must be in time too.
+//! The holder accepts the echo when its journal records that it has begun. Its first action on the
+//! service must be in time too.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +53,8 @@ impl BeginRequests {
     }
 }
 
-/// Returns when this run of the daemon sent its last request under `permit` whose `Begin` is committed.
+/// Returns when this run of the daemon sent its last request under `permit` whose `Begin` is
+/// committed.
 fn last_echoed_request(
     checker: &InvariantChecker,
     machine: &SimulatedHost,

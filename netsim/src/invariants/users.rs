@@ -1,6 +1,8 @@
-//! Rules that are judged by what the users get: Visit, Real site, Error guard, Routes, Control, Shared failure, Last server, the progress of the Way back, and All is well.
+//! Rules that are checked against what the users experience: Visit, Real site, Error guard, Routes,
+//! Control, Shared failure, Last server, the progress part of Way back, and All is well.
 //!
-//! Each forbids a state to last. They hold only while the mesh is able to see and to act.
+//! Each rule names a state that must not last longer than a given time. The rules apply only while
+//! no fault keeps the mesh from observing and acting.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,10 +27,11 @@ use crate::run::mesh::group;
 
 /// Time for which requests are remembered.
 const REQUEST_RETENTION: Duration = Duration::from_secs(5);
-/// Number of recent requests from which their errors must be noticed.
+/// Minimum number of recent requests for the mesh to be expected to notice their errors.
 const REQUESTS_MIN: usize = 100;
 
-/// Forbidden state: its description, the seconds for which it is tolerated, and the function that finds it.
+/// Forbidden state: its description, the seconds for which it is tolerated, and the function that
+/// finds it.
 type ForbiddenState = (&'static str, u64, fn(&World, &Group) -> bool);
 
 const FORBIDDEN_STATES: [ForbiddenState; 14] = [
@@ -114,7 +117,7 @@ impl UserExperience {
             .drain(..self.recent.partition_point(|(at, _)| now.since(*at) > REQUEST_RETENTION));
     }
 
-    /// Whether more than one in `n` of the recent requests has ended in such a way.
+    /// Whether more than one in `n` of the recent requests matches the predicate.
     fn exceeds_one_in(&self, n: usize, predicate: fn(RequestResult) -> bool) -> bool {
         self.recent.len() >= REQUESTS_MIN
             && n * self.recent.iter().filter(|(_, it)| predicate(*it)).count() > self.recent.len()
@@ -176,7 +179,8 @@ pub(super) fn check_action(
     }
 }
 
-/// Whether a release that errs lets its requests hang. These count only after 20 s, in which a new instance may be cold.
+/// Whether the failing release lets its requests hang. Hanging requests count only after 20 s,
+/// because a new instance may be cold.
 fn hangs(world: &World) -> bool {
     world.load().is_some_and(|it| it.hangs)
 }
@@ -188,7 +192,8 @@ fn active_release_is(world: &World, group: &Group, behavior: ReleaseBehavior) ->
         .is_some_and(|it| it.behavior == behavior)
 }
 
-/// This holds only in scenarios in which users have come before the rollout, and none of their requests has failed.
+/// Applies only to scenarios in which users arrived before the rollout, and none of their requests
+/// had failed.
 fn leaves_for_dead_release(world: &World, group: &Group) -> bool {
     let load = world.load();
     let is_plain = load.is_some_and(|load| {
@@ -250,7 +255,8 @@ fn spreads_errors(world: &World, group: &Group) -> bool {
         && world.checker.users.exceeds_one_in(10, |it| it == RequestResult::FailedByRelease)
 }
 
-/// Under faults, a good release may well fail where it runs. So this holds only during a burst that hits all servers.
+/// Under faults, a good release may really fail on the servers that run it. This check therefore
+/// applies only during a burst that hits all servers.
 fn blames_good_release(world: &World, group: &Group) -> bool {
     let is_blamed = group.active().is_some_and(|rollout| {
         rollout.is_rolling_back()

@@ -1,4 +1,5 @@
-//! Rule Warm-up: on a shared socket, the old instance does not leave while it is the only one that answers the probes.
+//! Rule Warm-up: on a shared socket, the old instance does not leave while it is the only one that
+//! answers the probes.
 
 use baton_rollout::agent::controller::ServiceAction;
 use baton_rollout::slot::Slot;

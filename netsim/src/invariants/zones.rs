@@ -1,5 +1,6 @@
-//! Rule Zones: no node takes its service down while all other servers of its zone are down. `admission` calls this for the first step of
-//! a holder, with the servers that are known to be down.
+//! Rule Zones: no node takes its service down while all other servers of its zone are down.
+//! `admission` calls this for the first step of a holder, with the servers that are known to be
+//! down.
 
 use std::collections::BTreeSet;
 

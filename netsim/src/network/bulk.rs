@@ -1,5 +1,5 @@
-//! Transfers of chunks. Each pair of hosts sends them one after the other, and all pairs share the links max-min
-//! fairly, as many TCP flows do in the end.
+//! Bandwidth model for chunk transfers. Each pair of hosts sends its chunks one at a time. All
+//! pairs share the links with max-min fairness, which is what many TCP flows converge to.
 
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -47,12 +47,11 @@ pub(crate) struct BulkTransfers {
     /// Throughput that packet loss leaves on a link.
     lossy_links: BTreeMap<Host, u64>,
     advanced_at: Instant,
-    /// Interval at which the links are shared anew; `None` shares them at each change. Transfers that end or start in
-    /// between wait for the next time.
+    /// Interval at which the bandwidth is reallocated. Transfers that start or end in between wait
+    /// for the next reallocation. `None` reallocates at each change.
     pub(crate) interval: Option<Duration>,
-    /// Whether the next interval is scheduled.
     is_tick_scheduled: bool,
-    /// Number of the current sharing. Events of earlier ones are ignored.
+    /// Number of the current bandwidth allocation. Events of earlier allocations are ignored.
     version: u64,
 }
 
@@ -124,7 +123,8 @@ impl BulkTransfers {
         sent
     }
 
-    /// Shares the links anew. Returns the number of this sharing, and when to advance the transfers.
+    /// Reallocates the bandwidth. Returns the number of the new allocation, and when to advance the
+    /// transfers next.
     pub(crate) fn reallocate(
         &mut self,
         blocked: impl Fn(Host, Host) -> bool,
@@ -163,8 +163,8 @@ impl BulkTransfers {
     }
 }
 
-/// Returns the TCP throughput of a link with this packet loss: 1.22 MSS / (RTT √p) for each flow (Mathis et al., 1997),
-/// with 1460 bytes, 20 ms, and four flows.
+/// Returns the TCP throughput of a link with this packet loss: 1.22 MSS / (RTT √p) for each flow
+/// (Mathis et al., 1997), with 1460 bytes, 20 ms, and four flows.
 fn throughput_under_loss(permille: u64) -> u64 {
     let inverse = 1000.0 / permille as f64;
     (4.0 * 1.22 * 1460.0 / 20.0 * inverse.sqrt()) as u64
@@ -183,9 +183,9 @@ impl LinkDirection {
     }
 }
 
-/// Returns the max-min fair rates of `flows`, in their order, by progressive filling (Bertsekas and Gallager, Data
-/// Networks, 6.5.2): the link with the least for each of its flows fixes their rates, and so on with the remaining
-/// capacity.
+/// Returns the max-min fair rate of each of the `flows`, by progressive filling (Bertsekas and
+/// Gallager, Data Networks, 6.5.2). The link with the smallest share per flow fixes the rates of
+/// its flows. The step then repeats with the remaining capacity.
 fn max_min_rates(flows: &[(Host, Host)], link: impl Fn(Host) -> u64) -> Vec<u64> {
     let hosts = flows.iter().map(|(from, to)| from.max(to) + 1).max().unwrap_or_default();
     // Even indexes are uplinks, odd ones are downlinks.

@@ -1,4 +1,5 @@
-//! Network: connections that deliver frames in order or not at all, their delay, and partitions.
+//! Model of connections, delays and partitions. A connection delivers frames in order, or not at
+//! all.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -15,8 +16,8 @@ pub(crate) struct ConnId(pub(crate) u64);
 
 pub(crate) const ZONES: usize = 3;
 
-/// Pause before TCP first retransmits a lost packet, as in Linux (RFC 6298 allows no less than 1 s). It doubles each
-/// time, and later frames wait for the packet.
+/// Pause before TCP first retransmits a lost packet, as in Linux (RFC 6298 allows no less than 1
+/// s). It doubles each time, and later frames wait for the packet.
 const RETRANSMIT_MIN: Duration = Duration::from_millis(200);
 
 /// Maximum delay of a frame by packet loss alone.
@@ -25,7 +26,7 @@ const RETRANSMIT_MAX: Duration = Duration::from_secs(10);
 /// Minimum delay of a frame from zone to zone, in microseconds.
 pub(crate) type Latency = [[u64; ZONES]; ZONES];
 
-/// Direction of a connection.
+/// One direction of a connection.
 #[derive(Debug, Default)]
 struct Pipe {
     frames: VecDeque<Vec<u8>>,
@@ -168,7 +169,8 @@ impl SimulatedNetwork {
         self.ends_of(id).is_some_and(held)
     }
 
-    /// Removes one fault from each direction. Returns the overdue deliveries of those that are free now.
+    /// Removes one fault from each direction. Returns the overdue deliveries of those that are free
+    /// now.
     pub(crate) fn unblock(
         &mut self,
         directions: &[(Host, Host)],

@@ -1,4 +1,4 @@
-//! Counters of the control frames that hosts send and receive, of their bytes, and of the chunks between zones.
+//! Traffic counters: control frames and their bytes for each host, and chunks between zones.
 
 use crate::engine::event::Host;
 use crate::network::link::ZONES;

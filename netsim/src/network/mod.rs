@@ -1,7 +1,9 @@
-//! Network between the hosts.
+//! Model of the network between the hosts.
 //!
-//! * `link`: connections, delays and partitions; `bulk`: how transfers of chunks share the links
-//! * `traffic`: their effects on the world; `meter`: counters of control frames
+//! - `link`: connections, delays and partitions
+//! - `bulk`: how chunk transfers share the bandwidth
+//! - `traffic`: connects both models to the daemons
+//! - `meter`: traffic counters
 
 pub mod bulk;
 pub mod link;

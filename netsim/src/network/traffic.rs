@@ -1,4 +1,4 @@
-//! Connections, partitions, and transfers of chunks.
+//! Connects the daemons to the network model: dials, frames, partitions and chunk transfers.
 
 use core::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::engine::world::World;
 use crate::network::bulk::Transfer;
 use crate::network::link::ConnId;
 
-/// Time after which a dial to a silent host fails.
+/// Time after which a dial to an unreachable host fails.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl World {
@@ -49,7 +49,8 @@ impl World {
         self.trace.step(self.now, 2, &[host as u8, target as u8]);
         let (here, there) = (self.hosts[host].config.node, self.hosts[target].config.node);
         let mut level = self.hosts[host].config.level.min(self.hosts[target].config.level);
-        // An old daemon can only skip an entry that it gets, so with this mistake nobody refuses it.
+        // An old daemon can only skip an entry that it receives, so with this mutant no peer
+        // rejects the old daemon.
         if mutant::active(Mutant::UnknownEntrySkipped) {
             level = level.max(self.checker.newest().level());
         }
@@ -112,7 +113,7 @@ impl World {
     pub(crate) fn partition(&mut self, directions: &[(Host, Host)]) {
         self.advance_transfers();
         for conn in self.net.block(directions) {
-            // Keep-alive notices in the end, unless the partition is over before.
+            // The keep-alive closes the connection eventually, unless the partition heals first.
             let delay = Duration::from_secs(3) + self.random_up_to(Duration::from_secs(12));
             self.schedule_in(delay, Event::KeepAlive { conn });
         }
@@ -164,7 +165,8 @@ impl World {
         self.advance_transfers();
     }
 
-    /// Advances the transfers: complete chunks leave, and the rest share the links anew.
+    /// Advances the transfers: finished chunks leave their senders, and the bandwidth is
+    /// reallocated among the rest.
     pub(crate) fn advance_transfers(&mut self) {
         for (from, to, transfer) in self.bulk.advance(self.now) {
             self.schedule_in(
@@ -178,7 +180,7 @@ impl World {
         }
     }
 
-    /// Handles a chunk that has left its sender. Returns what the sender hears.
+    /// Handles a chunk that has left its sender. Returns the input for the sender.
     pub(crate) fn finish_upload(&mut self, from: Host, to: Host, transfer: Transfer) -> Input {
         let Transfer { conn, object, index, .. } = transfer;
         let open = self.net.between(from, to) == Some(conn);
@@ -194,7 +196,7 @@ impl World {
         Input::Transfer(TransferEvent::Uploaded { to: node, object, index })
     }
 
-    /// Handles a chunk that has reached its receiver. Returns what the receiver hears.
+    /// Handles a chunk that has reached its receiver. Returns the input for the receiver, if any.
     pub(crate) fn receive_chunk(
         &mut self,
         from: Host,
@@ -220,7 +222,7 @@ impl World {
         None
     }
 
-    /// Writes a chunk that has arrived. Returns what the daemon hears.
+    /// Writes a received chunk to the store. Returns the input for the daemon, if any.
     pub(crate) fn write_chunk(
         &mut self,
         host: Host,
@@ -270,7 +272,8 @@ impl World {
         !all.is_empty()
     }
 
-    /// Returns the directions between a host with some others, and all the rest.
+    /// Returns the directions to block in order to isolate `host`, together with `others` random
+    /// hosts, from the rest.
     pub(crate) fn directions_to_isolate(&mut self, host: Host, others: usize) -> Vec<(Host, Host)> {
         let mut all: Vec<Host> = (0..self.hosts.len()).filter(|it| *it != host).collect();
         self.rng.shuffle(&mut all);

@@ -1,6 +1,7 @@
 //! Results of a run.
 //!
-//! * `trace`: hashes of everything that happened; `tally`: statistics; `restarts`: duration of each restart
+//! * `trace`: hashes of everything that happened; `tally`: statistics; `restarts`: duration of each
+//!   restart
 //! * `timeline` and `picture`: a run as a picture
 
 pub mod picture;

@@ -1,4 +1,5 @@
-//! Picture of a run: which hosts were out of service when, under which permits, and how releases spread.
+//! Draws a run as an SVG timeline: when each host was out of service, under which permit, and how
+//! the releases spread.
 
 use core::fmt::Write as _;
 use core::time::Duration;

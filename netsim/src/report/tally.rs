@@ -19,21 +19,23 @@ pub struct SimulationTally {
     pub permits: u64,
     /// Runs of the job that were started.
     pub runs_started: u64,
-    /// Runs of the job that were skipped or missed, or that the loss of their server came before.
+    /// Runs of the job that were skipped or missed, or whose server was lost before they started.
     pub runs_left_out: u64,
     /// Rollouts that the log still has at the end, by how they ended.
     pub rollouts: BTreeMap<&'static str, u64>,
-    /// Faults and orders that had an effect, by kind.
+    /// Faults and operator commands that had an effect, by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// Faults and orders without effect, for example because their target was down or gone.
+    /// Faults and operator commands without effect, for example because their target was down or
+    /// gone.
     pub in_vain: BTreeMap<&'static str, u64>,
     /// Problems that nodes should notice and do not yet, by kind.
     pub unnoticed: BTreeMap<&'static str, u64>,
     /// Triggered actions that were carried out, by their trigger.
     pub triggered_actions: BTreeMap<&'static str, u64>,
-    /// Runs in which each of these steps of maintenance and tasks has happened.
+    /// For each notable event, such as a step of maintenance or of a task, the number of runs in
+    /// which it happened.
     pub steps: BTreeMap<&'static str, u64>,
-    /// Answers to operators, by result.
+    /// Responses to operators, by result.
     pub answers: BTreeMap<&'static str, u64>,
 }
 
@@ -46,7 +48,7 @@ pub(crate) fn count(counts: &mut BTreeMap<&'static str, u64>, kind: &'static str
 }
 
 impl SimulationTally {
-    /// Records a step that has happened in this run.
+    /// Records that a notable event has happened in this run. Repeats are counted once.
     pub(crate) fn record(&mut self, step: &'static str) {
         self.steps.insert(step, 1);
     }

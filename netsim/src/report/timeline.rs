@@ -17,7 +17,7 @@ use crate::invariants::cap;
 pub(crate) struct HostState {
     /// Release that the host serves.
     pub(crate) serves: Option<ReleaseId>,
-    /// Whether the service is down because its agent took it out of action.
+    /// Whether the service is down because its agent took it down.
     pub(crate) taken: bool,
     pub(crate) daemon: DaemonState,
     pub(crate) permit: PermitState,
@@ -49,7 +49,7 @@ pub(crate) struct Span {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Timeline {
     pub(crate) hosts: Vec<Vec<Span>>,
-    /// |D| and k, at each change.
+    /// Number of open permits and the cap, at each change.
     pub(crate) cap: Vec<(Duration, usize, u32)>,
     /// Number of hosts on which each release is staged, at each change.
     pub(crate) spread: BTreeMap<ReleaseId, Vec<(Duration, usize)>>,

@@ -1,19 +1,19 @@
-//! Hashes of everything that happened in a run, and its last events in words.
+//! Trace of a run: hashes of everything that happened, and the last events as text.
 //!
-//! One hash covers the time, kind and hosts of each event. The other one also covers texts and the bytes of frames. A
-//! change of names or wording must leave the first as it is.
+//! The first hash covers the time, kind and hosts of each event. The second also covers texts and
+//! the bytes of frames. A change of names or wording must not change the first hash.
 
 use std::collections::VecDeque;
 
 use baton_base::time::Instant;
 
-/// Lines kept for a failure to choose from.
+/// Number of lines that are kept. A failure report shows a selection of them.
 const LINES_MAX: usize = 4000;
 
 /// Lines about all hosts that a failure shows.
 const TAIL_LINES: usize = 40;
 
-/// Lines about the affected hosts that a failure shows before those.
+/// Number of earlier lines about the affected hosts that a failure shows before the tail.
 const AFFECTED_HOST_LINES: usize = 40;
 
 /// Bytes that are hashed at once: long pieces are hashed several times as fast as short ones.
@@ -90,7 +90,7 @@ impl Trace {
         self.all.add(content);
     }
 
-    /// Records an event for people to read.
+    /// Records an event as a line of text.
     pub(crate) fn note(&mut self, now: Instant, text: &str) {
         self.content(now, 0, text.as_bytes());
         let line = format!("{now:?} {text}");
@@ -112,7 +112,8 @@ impl Trace {
         format!("{} {}", self.steps.hex(), self.all.hex())
     }
 
-    /// Returns the last lines about the hosts that `reason` names, and then the last of all.
+    /// Returns the last lines about the hosts that `reason` names, followed by the last lines
+    /// overall.
     pub(crate) fn tail(&self, reason: &str) -> Vec<String> {
         let all = self.lines.len().saturating_sub(TAIL_LINES);
         let hosts = hosts_in(reason);

@@ -1,4 +1,5 @@
-//! Operators who change the ports of the group and take a server out of it, and daemons that take new ports.
+//! Simulated operators who edit the group document: they change its ports, and remove a server.
+//! Daemons restart to use the new ports.
 
 use core::time::Duration;
 
@@ -15,7 +16,7 @@ use super::mesh::group;
 use super::operators::submit;
 use crate::engine::world::World;
 
-/// Looks of the director between two changes, on average.
+/// Average number of polls between two changes.
 const POLLS_PER_CHANGE: u64 = 40;
 
 impl RunDriver {
@@ -57,7 +58,7 @@ impl RunDriver {
         }
     }
 
-    /// Names the servers again that were taken out.
+    /// Adds the removed servers to the document again.
     pub(super) fn restore_document(&self, world: &mut World) {
         let cluster = world.checker.newest();
         let edits = cluster.groups().get(&group()).map(|group| &group.settings.edits);
@@ -94,7 +95,7 @@ impl RunDriver {
     }
 }
 
-/// Starts each daemon anew whose definition has other ports than its configuration.
+/// Restarts each daemon whose configured ports differ from those in the group's definition.
 fn apply_new_ports(world: &mut World) {
     for host in world.alive() {
         let machine = &world.hosts[host];

@@ -1,5 +1,6 @@
-//! Stages of a run: a mesh is founded, a first release installed, others rolled out under faults, and then everything
-//! must settle.
+//! `Director` leads a run through its stages: the mesh is founded, a first release is installed,
+//! further releases are rolled out under faults, and then everything must settle. Each stage has a
+//! time limit, which checks liveness.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,23 +31,24 @@ use crate::run::settled::count_outcomes;
 use crate::run::shape::MeshShape;
 use crate::run::site::SiteOwners;
 
-/// Time in which the traps of a scenario must spring.
+/// Time in which the triggered actions of a scenario must fire.
 const TRAP_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Time after the last fault from which the mesh must notice what its users get.
+/// Time after the last fault from which the mesh must notice the errors that its users get.
 const CALM_DELAY: Duration = Duration::from_secs(60);
-/// Interval at which the scenario checks its world.
+/// Interval at which the driver checks the progress of the run.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time limit for founding and joining after the last fault: a dead voter is replaced after 30 s, and three may be,
-/// each 30 s and more after the one before.
+/// Time limit for founding and joining after the last fault. Replacing a dead voter takes at least
+/// 30 s, and up to three are replaced one after the other.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// Time limit for repairs after the last fault. This is [`JOIN_TIMEOUT`] and the time of a failed permit: drain (31 s),
-/// stop, start (20 s) and proof (10 s).
+/// Time limit for repairs after the last fault. This is [`JOIN_TIMEOUT`] and the time of a failed
+/// permit: drain (31 s), stop, start (20 s) and proof (10 s).
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Time limit for one restart: drain 4 s, stop 2 s, start 5 s, proof 10 s, and a second for its permit and its `Begin`.
+/// Time limit for one restart: drain 4 s, stop 2 s, start 5 s, proof 10 s, and a second for its
+/// permit and its `Begin`.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(22);
 
 /// Time limit after the last rollout for all nodes to have the whole log and to serve.
@@ -67,7 +69,7 @@ pub(crate) enum RunStage {
     Over,
 }
 
-/// Leads a run through its stages.
+/// Leads a run through its stages, and plays the operators.
 pub(crate) struct RunDriver {
     pub(crate) options: SimulationOptions,
     pub(crate) shape: MeshShape,
@@ -79,12 +81,13 @@ pub(crate) struct RunDriver {
     sequence: u64,
     /// Rollout that had paused by itself, and how often operators have resumed it.
     pub(crate) resumed: (RolloutId, u32),
-    /// Hosts that returned from quarantine since the last rollouts began. Below the fourth level, they may keep an older release.
+    /// Hosts that returned from quarantine since the last rollouts began. Below the fourth level,
+    /// they may keep an older release.
     pub(crate) returned: BTreeSet<Host>,
     joined: Duration,
     rollouts: [Duration; 2],
     pub(crate) repaired_at: Instant,
-    /// Ends of the work that people do on servers in maintenance.
+    /// Time at which the maintenance work under each permit ends.
     pub(crate) work_ends_at: BTreeMap<PermitId, Instant>,
     pub(super) owners: SiteOwners,
 }
@@ -166,7 +169,8 @@ impl RunDriver {
             world.timeline = Some(timeline);
         }
         world.trigger_hangs();
-        // Under any fault, baton may be unable to see or to act. The faults of a scenario are chosen so that it can.
+        // Under a random fault, baton may be unable to observe or act. The faults of a scenario are
+        // chosen so that it can.
         let is_calm = !self.has_random_faults() || world.now.since(self.plan.ends_at) > CALM_DELAY;
         users::check(world, is_calm && self.stage != RunStage::Joining);
         self.advance_maintenance(world);
@@ -212,8 +216,9 @@ impl RunDriver {
         world.checker.fail(&text);
     }
 
-    /// Returns the time limit for `count` rollouts: in each of them each member restarts twice, forward and back, as
-    /// many at once as the cap allows. A host with a stream waits for the whole timeout of its drain each time.
+    /// Returns the time limit for `count` rollouts: in each of them each member restarts twice,
+    /// forward and back, as many at once as the cap allows. A host with a stream waits for the
+    /// whole timeout of its drain each time.
     fn rollout_timeout(&self, world: &World, count: usize) -> Duration {
         let rounds = self.options.hosts.div_ceil(world.checker.limit().max(1) as usize) * count;
         let twice = |times: usize| 2 * u32::try_from(times).unwrap_or(u32::MAX);
@@ -326,7 +331,7 @@ impl RunDriver {
         }
         let calm = || vec![ReleaseBehavior::Good];
         let releases = if self.options.faults { self.plan.draw_releases() } else { calm() };
-        // Errors of the last servers pause a rollout, until a person decides.
+        // Errors on the last servers pause a rollout until an admin decides.
         let pauses = |it| it == ReleaseBehavior::Errs;
         for behavior in releases {
             let is_replaced = self.shape.is_unattended() && pauses(behavior);
@@ -407,8 +412,8 @@ impl RunDriver {
         self.enter_stage(world, RunStage::Settling);
     }
 
-    /// Returns the release of the active rollout, or else the oldest release that was neither rolled out nor superseded
-    /// by a newer one.
+    /// Returns the release of the active rollout, or else the oldest release that was neither
+    /// rolled out nor superseded by a newer one.
     pub(crate) fn outstanding_release(&self, world: &World) -> Option<ReleaseId> {
         let group = world.checker.newest().groups().get(&group())?;
         if let Some(active) = group.active() {
@@ -440,9 +445,10 @@ impl RunDriver {
         };
         // A run of the job may have just begun.
         let timeout = SETTLE_TIMEOUT + self.shape.job_timeout.unwrap_or_default();
-        // The time for which a blue instance is kept begins after its drain, which a stream draws out.
+        // The time for which a blue instance is kept starts after its drain, and a long-lived
+        // connection prolongs the drain.
         let timeout = timeout + if self.options.two_slots { DRAIN_TIMEOUT } else { Duration::ZERO };
-        // So may a rollout of the site, with its task on each server.
+        // A rollout of the site may also have just begun, with its task on each server.
         let timeout = timeout
             + if self.shape.has_site { self.rollout_timeout(world, 1) } else { Duration::ZERO };
         if world.now.since(self.stage_started_at) > timeout {

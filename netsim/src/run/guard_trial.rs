@@ -1,4 +1,5 @@
-//! Rollouts that measure the error guard: how often it blames a good release, and which rise of errors it notices.
+//! Generated scenarios that measure the error guard: how often it blames a good release, and which
+//! increase of the error rate it notices.
 
 use baton_base::rng::Rng;
 
@@ -12,8 +13,9 @@ const SECONDS_PER_SERVER: u64 = 17;
 /// Kind of a rollout. Shares are in thousandths.
 #[derive(Clone, Copy, Debug)]
 pub enum GuardTrial {
-    /// A good release on 2 to 8 servers, at 1 to 200 requests a second of which up to 10 % fail. Half of the seeds each have
-    /// bursts of errors, one bad server, an outage of the database, and a reload of the balancer.
+    /// A good release on 2 to 8 servers, at 1 to 200 requests a second, of which up to 10 % fail.
+    /// Each of these happens with half of the seeds: bursts of errors, one bad server, a database
+    /// outage, and a reload of the balancer.
     Good,
     /// A bad release on eight servers.
     Bad {
@@ -21,19 +23,18 @@ pub enum GuardTrial {
         rate: u64,
         /// Share that fails with any release.
         errors: u64,
-        /// Further share that fails with this one.
+        /// Additional share that fails with the bad release.
         rise: u64,
     },
 }
 
-/// End of such a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GuardTrialOutcome {
-    /// The rollout has ended by itself.
+    /// The rollout has finished without intervention.
     Done,
-    /// The guard has paused it, and a person has resumed it.
+    /// The error guard has paused the rollout, and an admin has resumed it.
     Paused,
-    /// The rollout has turned back, for whichever reason.
+    /// The rollout was rolled back, for any reason.
     RolledBack,
 }
 

@@ -1,4 +1,5 @@
-//! Work of people on servers that are in maintenance.
+//! Simulated admins who work on servers in maintenance: they run commands, upgrade daemons and
+//! reboot.
 
 use core::time::Duration;
 
@@ -11,18 +12,16 @@ use crate::engine::world::World;
 use crate::run::driver::RunDriver;
 use crate::run::operators::submit;
 
-/// Longest time that the work on a server takes.
 const WORK_DURATION_MAX: Duration = Duration::from_secs(20);
 
-/// Longest time that a server is off during a reboot.
 const REBOOT_DURATION_MAX: Duration = Duration::from_secs(10);
 
-/// Work after which a server leaves the mesh.
+/// Description of the maintenance work after which a server leaves the mesh.
 pub(crate) const LEAVE: &str = "leave";
 
 impl RunDriver {
-    /// Begins the work on servers that nobody uses any more, and ends it after a while. Some commands fail, and some
-    /// are killed before they can report anything.
+    /// Starts the work on servers that are drained, and finishes it after a while. Some commands
+    /// fail, and some are killed before they can report anything.
     pub(crate) fn advance_maintenance(&mut self, world: &mut World) {
         let permits = world.checker.newest().permits().values();
         let open = permits.filter_map(|permit| {
@@ -79,7 +78,7 @@ impl RunDriver {
         permit: PermitId,
         maintenance: MaintenanceId,
     ) {
-        // A command reports its end to the daemon beside it, again and again.
+        // A command keeps trying to report its end to the local daemon.
         let Some(host) = world.host_by_node.get(&node).copied() else { return };
         if world.hosts[host].daemon.is_none() {
             return;
@@ -99,7 +98,8 @@ impl RunDriver {
         submit(world, host, Operation::ReportWork { node: None, maintenance, state, person });
     }
 
-    /// Returns all servers in maintenance, and withdraws the requests.
+    /// Returns all servers in maintenance to service, and withdraws pending requests for
+    /// maintenance.
     pub(crate) fn return_servers(&self, world: &mut World) {
         let cluster = world.checker.newest();
         let permitted =

@@ -1,4 +1,4 @@
-//! Keys, tokens, node configurations and releases of a mesh.
+//! Fixtures of a simulated mesh: keys, tokens, node configurations and releases.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -38,17 +38,18 @@ use crate::run::shape::MeshShape;
 /// Unix time at the start of a run.
 pub(crate) const EPOCH: u64 = 1_800_000_000;
 
-/// Seconds from the start of a run until tokens and releases expire: longer than any run, but a wall clock that is set
-/// a day ahead is past it.
+/// Seconds from the start of a run until tokens and releases expire. No run lasts that long, but a
+/// wall clock that is set a day ahead sees them as expired.
 const TTL_SECONDS: u64 = 43_200;
 
-/// Time that a balancer takes to send to a service again, if no node reads the balancer.
+/// Time that a balancer takes to send to a service again, if no node polls the balancer.
 pub(crate) const BALANCER_DELAY: Duration = Duration::from_secs(1);
 
 /// Time that open connections get in a drain.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Hosts whose addresses every node knows beside those of the voters: enough that one is always there.
+/// Number of hosts whose addresses every node knows in addition to the voters' addresses: enough
+/// that one is always up.
 const BOOTSTRAP_HOSTS: Host = 4;
 
 /// Number of hosts that have a token of their own.
@@ -138,8 +139,9 @@ impl MeshFixture {
         Signer::issue(&self.root, SecretKey::from_seed([3; 32]), name("ci"), rights, None)
     }
 
-    /// Returns a new token, as the removal of a node withdraws that of the node. It names no voters: `config` adds them.
-    /// The hosts of a very large mesh share one token, because a mesh may have only so many.
+    /// Returns a new token for each host, because removing a node revokes its token. The token
+    /// names no voters: `config` adds them. In a very large mesh, the remaining hosts share one
+    /// token, because the number of tokens is limited.
     fn token(&self, host: Host, rng: &mut Rng) -> JoinToken {
         let (secret, uses) =
             if host < INDIVIDUAL_TOKENS_MAX { (secret(rng), 1) } else { ([1; 32], u32::MAX) };
@@ -148,8 +150,8 @@ impl MeshFixture {
         JoinToken::issue(&self.root, mesh_name(), secret, terms, MeshContacts::default())
     }
 
-    /// Returns the configuration of the node on `host`. Without `voters` it founds the mesh, else it joins with a token
-    /// that names them.
+    /// Returns the configuration of the node on `host`. Without `voters` it founds the mesh, else
+    /// it joins with a token that names them.
     #[allow(clippy::expect_used)]
     pub(crate) fn config(
         &self,
@@ -221,7 +223,8 @@ impl MeshFixture {
         self.release_from(sequence, None, behavior, tasks, rng)
     }
 
-    /// Creates a signed release of a commit. `number` tells its chunks from those of other builds, which may have the same `sequence`.
+    /// Creates a signed release of a commit. `number` makes its chunks differ from those of other
+    /// builds, which may have the same `sequence`.
     pub(crate) fn build(
         &self,
         number: u64,
@@ -251,8 +254,8 @@ impl MeshFixture {
         self.sign(sequence, behavior, chunks, (expires, tasks, origin), BALANCER_DELAY)
     }
 
-    /// Creates a signed release of `count` chunks of `len` bytes, which no other release has. No balancer stands before
-    /// its service.
+    /// Creates a signed release of `count` chunks of `len` bytes, which no other release shares.
+    /// Its service has no balancer delay.
     pub(crate) fn plain_release(&self, sequence: u64, count: usize, len: u32) -> SimulatedRelease {
         let own = (0..count).map(|at| chunk(format!("chunk {sequence}.{at}"), len));
         let nothing = (None, Vec::new(), None);
@@ -343,7 +346,8 @@ impl MeshFixture {
     }
 }
 
-/// Origin of a release that a follower has built, with the version and the number that it has chosen.
+/// Origin of a release that a follower has built, with the version and the number that it has
+/// chosen.
 type FollowerBuild = (Origin, Version, Sequence);
 
 fn job(timeout: Duration) -> JobSummary {

@@ -1,10 +1,15 @@
-//! Run of one seed or scenario, from the founding of its mesh to the required end.
+//! Runs one seed or scenario, from the founding of its mesh to the required final state.
 //!
-//! * `seed`: runs a seed; `stages`: the stages of each run; `story`: scenarios that people write
-//! * `shape`: properties of a seed's mesh; `mesh`: its keys, tokens and releases
-//! * `operators`: actions of people; `requests`: what they ask a daemon for; `maintenance`: their work on servers
-//! * `source`: pushes that followers deploy; `site`: deployments of a second group; `settings`: changes of a secret;
-//!   `settled`: the required end
+//! - `seed`: entry point and options
+//! - `stages`: leads a run through its stages
+//! - `story`: scenario files
+//! - `shape`, `mesh`: the parameters of a mesh, and its keys, tokens and releases
+//! - `operators`, `requests`, `maintenance`: simulated admins, their requests, and their work on
+//!   servers
+//! - `source`: pushes that followers deploy
+//! - `site`: deployments of a second group
+//! - `settings`: changes of a secret
+//! - `settled`: the required final state
 
 mod documents;
 pub mod driver;

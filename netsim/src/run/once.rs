@@ -1,4 +1,6 @@
-//! Operator who says that the lost server of a worker with `once` is off, and the required end for that worker.
+//! Simulated operator for a worker with `once`. When the server that holds the singleton lease is
+//! lost, the operator declares it off, which frees the lease. At the end of a run, the worker must
+//! run somewhere.
 
 use baton_protocol::node::Operation;
 
@@ -7,7 +9,7 @@ use super::mesh::group;
 use super::operators::submit;
 use crate::engine::world::World;
 
-/// Looks of the director until the operator acts, on average.
+/// Average number of polls until the operator acts.
 const POLLS_UNTIL_ACTION: u64 = 40;
 
 impl RunDriver {

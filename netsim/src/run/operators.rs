@@ -1,5 +1,5 @@
-//! Actions of operators beside the rollouts that a seed asks for: they repeat requests, and resume or abort rollouts.
-//! After the faults they start nodes, remove lost ones, and end quarantines.
+//! Simulated operators. Apart from the planned deployments, they repeat requests, and resume or
+//! abort rollouts. After the faults, they start nodes, remove lost ones, and end quarantines.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 const RESUMES_MAX: u32 = 5;
 
 impl RunDriver {
-    /// Asks for the newest release once the faults are over.
+    /// Requests the newest release once the faults are over.
     pub(crate) fn push_newest_release(&mut self, world: &mut World) {
         if world.now > self.plan.ends_at
             && let Some(release) = self.releases.last().copied()
@@ -37,7 +37,8 @@ impl RunDriver {
         }
     }
 
-    /// Repeats a request for a rollout that was refused because of a conflicting change, or resumes a paused one.
+    /// Keeps the rollout of `release` going: repeats a request that was rejected because of a
+    /// conflict, or resumes a paused rollout.
     pub(crate) fn push_release(&mut self, world: &mut World, release: ReleaseId) {
         if world.now != self.repaired_at {
             return;
@@ -71,7 +72,8 @@ impl RunDriver {
                     return;
                 }
                 let order = self.resume_or_abort(world, id, release);
-                // A stage that is not complete refuses a promotion. So the last attempt before an abort is to resume.
+                // An incomplete stage rejects a promotion, so the last attempt before an abort is
+                // always to resume.
                 let may_promote = back.is_none() && self.resumed.1 % RESUMES_MAX != RESUMES_MAX - 1;
                 let order = match order {
                     RolloutOperation::Resume if may_promote && world.rng.chance(1, 5) => {
@@ -82,7 +84,7 @@ impl RunDriver {
                 let (group, person) = (group(), "ann".to_owned());
                 submit(world, host, Operation::Steer { group, order, person });
             }
-            // The operator brings the silent server back, or removes it.
+            // The operator brings the unreachable server back, or removes it.
             Some((_, RolloutPhase::Blocked { reason, .. }))
                 if reason.contains("for this deployment") => {}
             Some((_, RolloutPhase::Blocked { reason, .. }))
@@ -112,7 +114,8 @@ impl RunDriver {
         true
     }
 
-    /// Decides whether to resume or abort a paused rollout. Liveness: a good release never needs an abort.
+    /// Decides whether to resume or abort a paused rollout. Liveness: a good release never needs an
+    /// abort.
     fn resume_or_abort(
         &mut self,
         world: &mut World,
@@ -137,8 +140,8 @@ impl RunDriver {
         RolloutOperation::Abort
     }
 
-    /// Repairs the mesh after the faults: starts stopped nodes, removes lost ones, ends quarantines, and changes
-    /// settings that block a rollout.
+    /// Repairs the mesh after the faults: starts stopped nodes, removes lost ones, ends
+    /// quarantines, and changes settings that block a rollout.
     pub(crate) fn repair(&mut self, world: &mut World) {
         if world.now.since(self.repaired_at) < REPAIR_INTERVAL {
             return;
@@ -167,8 +170,8 @@ impl RunDriver {
         }
     }
 
-    /// Seeds a release again if others wait for it, and the last node that had all of it is lost. The mesh itself must
-    /// preserve a release that no fault has touched.
+    /// Seeds a release again if others wait for it, and the last node that had all of it is lost.
+    /// The mesh itself must preserve a release that no fault has touched.
     fn seed_again(&self, world: &mut World) {
         let stores = world.alive().into_iter().map(|host| &world.hosts[host].store);
         let (waiting, whole): (Vec<_>, Vec<_>) =
@@ -184,8 +187,8 @@ impl RunDriver {
         }
     }
 
-    /// Rolls back if an aborted rollout has left holders on a bad release, where they would stay until the next
-    /// rollout. A good release must get ready without help.
+    /// Rolls back if an aborted rollout has left holders on a bad release, where they would stay
+    /// until the next rollout. A good release must get ready without help.
     fn roll_back_if_stuck(&self, world: &mut World) {
         let cluster = world.checker.newest();
         let Some(group_now) = cluster.groups().get(&group()) else { return };
@@ -215,8 +218,8 @@ impl RunDriver {
         );
     }
 
-    /// Raises a cap that allows no restart any more because members have left. Such a cap blocks the rollout, which
-    /// says so. Of a group with one member left, the operator accepts the downtime.
+    /// Raises a cap that allows no restart because members have left, and so blocks the rollout. If
+    /// only one member is left, the operator accepts the downtime.
     fn raise_cap(&self, world: &mut World) {
         let cluster = world.checker.newest();
         let group_now = cluster.groups().get(&group());
@@ -237,7 +240,8 @@ impl RunDriver {
         }
     }
 
-    /// Goes on without canaries if the node beside the balancer is gone, or only one server is left.
+    /// Switches to a rolling strategy if the node on the balancer's host is gone, or only one
+    /// server is left.
     fn give_up_canaries(&self, world: &mut World) {
         let Some(group) = world.checker.newest().groups().get(&group()) else { return };
         let is_impossible = group.watchers.is_empty() || group.counted().count() < 2;
@@ -251,8 +255,8 @@ impl RunDriver {
         }
     }
 
-    /// Powers off nodes that are lost or were removed, states this when it overrides their permits, and removes them
-    /// from the mesh. Some machines return as new nodes.
+    /// Powers off nodes that are lost or were removed, overrides their permits as fenced, and
+    /// removes them from the mesh. Some machines return as new nodes.
     fn remove_lost_nodes(&self, world: &mut World) {
         if self.shape.churn.is_some() {
             world.repoint_bootstrap_name();
@@ -273,7 +277,8 @@ impl RunDriver {
         }
     }
 
-    /// Brings a new machine if a voter is lost and all members vote: its seat can only go to another member.
+    /// Adds a new machine if a voter is lost and all members already vote, because only another
+    /// member can replace a voter.
     fn replace_voter(&self, world: &mut World, node: NodeId) {
         let cluster = world.checker.newest();
         let votes = cluster.is_voter(node);

@@ -1,4 +1,4 @@
-//! Requests of operators to a daemon, and its answers.
+//! Requests of operators to a daemon, with their responses and retries.
 
 use core::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::host::simulated_host::{OpenRequest, Requester};
 use crate::host::store::SimulatedRelease;
 use crate::report::tally::count;
 
-/// Maximum number of attempts at an operator's request.
+/// Maximum number of attempts for one request.
 const TRIES_MAX: u32 = 40;
 
 impl World {
@@ -31,7 +31,7 @@ impl World {
         self.request(host, operation, Requester::Operator { tries });
     }
 
-    /// Passes a request to the daemon of `host`, which runs.
+    /// Passes a request to the daemon of `host`, which must be running.
     pub(crate) fn request(&mut self, host: Host, operation: Operation, requester: Requester) {
         let machine = &mut self.hosts[host];
         machine.request_count += 1;
@@ -69,7 +69,8 @@ impl World {
         }
     }
 
-    /// Repeats an operator's request later, on another node that runs. One that is about the `asked` node itself stays there.
+    /// Retries an operator's request later, on a random running node. A request about the `asked`
+    /// node itself is retried on that node.
     pub(crate) fn retry_request(&mut self, asked: Host, operation: Operation, tries: u32) {
         let other = self.rng.pick(&self.alive()).copied().unwrap_or_default();
         let host = match is_about_itself(&operation) {

@@ -1,4 +1,5 @@
-//! Scenarios that people write: releases, faults, and the required end. A scenario must hold with every seed.
+//! Scenario files, which list releases, faults, and the required outcome. A scenario must pass with
+//! every seed.
 
 use core::fmt;
 use core::time::Duration;
@@ -39,14 +40,14 @@ pub struct Scenario {
     /// Whether the hosts begin with the daemon of the lowest level.
     #[serde(default)]
     upgrades: bool,
-    /// Host beside which a balancer with the defaults of HAProxy runs.
+    /// Host that runs a balancer with the defaults of HAProxy.
     balancer: Option<Host>,
     /// Requests that reach this balancer.
     pub(crate) users: Option<UserLoad>,
     /// Time for which a rollout is watched after its last server.
     #[serde(default, with = "seconds")]
     watch: Duration,
-    /// Silence after which a server is absent, instead of the default.
+    /// Time after which an unreachable server becomes absent, instead of the default.
     #[serde(default, with = "seconds")]
     absent_after: Duration,
     /// Highest number of servers that may get a permit for any release but the first.
@@ -57,7 +58,8 @@ pub struct Scenario {
     /// Whether each host has two slots on a shared socket.
     #[serde(default)]
     shared_socket: bool,
-    /// Whether each host has two slots on ports of their own, and the group deploys blue-green without keeping blue.
+    /// Whether each host has two slots on ports of their own, and the group deploys blue-green
+    /// without keeping blue.
     #[serde(default)]
     blue_green: bool,
     /// Hosts on which a client keeps a connection for as long as the process lives.
@@ -76,7 +78,8 @@ pub struct Scenario {
     cap: u32,
     /// Host on which the releases are seeded; any one by default.
     pub(crate) origin: Option<Host>,
-    /// Whether that host has only the key of a CI system, and the first stage of a rollout awaits an approval.
+    /// Whether that host has only the key of a CI system, and the first stage of a rollout awaits
+    /// an approval.
     #[serde(default)]
     pub(crate) ci_key: bool,
     /// Releases after the first one, each rolled out when the one before is over.
@@ -91,10 +94,11 @@ pub struct Scenario {
     /// Hosts that follow that branch.
     #[serde(default)]
     pub(crate) followers: Vec<Host>,
-    /// Time after each push from which another group runs it. With such a time, the followers wait for that group.
+    /// Time after each push from which a preceding group runs it. If set, the followers wait for
+    /// that group.
     #[serde(default, with = "seconds")]
     pub(crate) after: Duration,
-    /// Required end of the last rollout, if there is one.
+    /// Required outcome of the last rollout, if any.
     pub(crate) ends: Option<RolloutOutcome>,
     #[serde(default, rename = "fault")]
     pub(crate) faults: Vec<ScheduledFault>,
@@ -114,12 +118,12 @@ pub(crate) struct ScheduledFault {
     pub(crate) fault: Fault,
 }
 
-/// Fault at a step of a rollout, whenever that happens.
+/// Fault that fires at a step of a rollout, whenever that step happens.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Trap {
     pub(crate) when: Trigger,
-    /// Number of such steps that pass first.
+    /// Number of matching steps to ignore first.
     #[serde(default)]
     pub(crate) skip: u64,
     pub(crate) action: Action,
@@ -168,9 +172,11 @@ pub enum ScenarioError {
     Cap,
     /// The scenario rolls nothing out.
     NoReleases,
-    /// The scenario has pushes without followers, beside releases, or of no kind.
+    /// The scenario has pushes but no followers, has both pushes and releases, or has a push
+    /// without exactly one of `release` and `back_to`.
     Pushes,
-    /// A fault or a setting names a host that does not exist: which of them, the host, and number of hosts.
+    /// A fault or a setting names a host that does not exist. Holds the name of the fault or
+    /// setting, the host, and the number of hosts.
     NoHost(&'static str, Host, usize),
 }
 

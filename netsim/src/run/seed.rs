@@ -1,4 +1,5 @@
-//! Runs one seed, from its first event to its last.
+//! Entry point of the simulator: runs one random seed from its first event to its last, and returns
+//! a summary or a failure.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -24,7 +25,7 @@ use crate::run::shape::MeshShape;
 /// Number of events after which a run is considered endless.
 const EVENTS_MAX: u64 = 30_000_000;
 
-/// Timeout of the job: so long that the next run is due meanwhile.
+/// Timeout of the job. It is over a minute, so that the next run can become due during a run.
 const JOB_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Options of a run.
@@ -50,9 +51,9 @@ pub struct SimulationOptions {
     pub once: bool,
     /// Whether servers come and go. Odd seeds then have no operators.
     pub churn: bool,
-    /// Whether seeds send portions before they announce a release.
+    /// Whether seed servers send portions before they announce a release.
     pub portions: bool,
-    /// Deliberate mistake to make.
+    /// Deliberate bug to enable.
     pub mutant: Option<Mutant>,
     /// Items of the fault plan to leave out.
     pub without: BTreeSet<PlanItemId>,
@@ -88,7 +89,6 @@ impl Default for SimulationOptions {
 }
 
 impl SimulationOptions {
-    /// Returns the options for a scenario.
     pub fn for_scenario(scenario: Scenario) -> Self {
         let (hosts, settings) = (scenario.hosts, !scenario.new_secret.is_zero());
         Self { hosts, settings, scenario: Some(Arc::new(scenario)), ..Self::default() }

@@ -1,4 +1,5 @@
-//! Operators who change a secret of the group, and admit servers to it. Each server joins the group by itself, and is admitted later.
+//! Simulated operators who change a secret of the group, and admit servers to the group's secrets.
+//! Each server joins the group by itself, and is admitted later.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use crate::run::operators::submit;
 const VARIABLE_NAME: &str = "KEY";
 const FATAL_VALUE: &str = "fatal";
 
-/// Host whose key may give orders, and may release nothing.
+/// Host whose key may submit operator commands, but may release nothing.
 const RESTRICTED_HOST: Host = 1;
 
 /// Returns whether a service cannot start with these settings.
@@ -46,7 +47,7 @@ pub(crate) fn has_fatal_value(world: &World) -> bool {
     values.values().any(|it| it.0 == FATAL_VALUE)
 }
 
-/// Orders a new value after `delay`.
+/// Submits a new value after `delay`.
 fn submit_secret(
     world: &mut World,
     (delay, host): (Duration, Host),
@@ -121,7 +122,7 @@ impl RunDriver {
         }
     }
 
-    /// Changes the value some times in a round.
+    /// Changes the value three times in a round.
     pub(super) fn change_secrets(&mut self, world: &mut World) {
         for _ in 0..if self.options.settings { 3 } else { 0 } {
             let (delay, host) =

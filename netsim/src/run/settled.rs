@@ -1,4 +1,4 @@
-//! Required end of a run: every node is there, has the same log, and serves the right release.
+//! Required final state of a run: every node is up, has the same log, and serves the right release.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ use crate::run::mesh::group;
 use crate::run::scenario::RolloutOutcome;
 
 impl RunDriver {
-    /// Returns why the mesh has not settled. After the last rollout, no permit may stay open, every node must have the
-    /// whole log, and every server must count and serve the right release.
+    /// Returns why the mesh has not settled. After the last rollout, no permit may stay open, every
+    /// node must have the whole log, and every server must count and serve the right release.
     pub(crate) fn unsettled_reason(&self, world: &World) -> Option<String> {
         let cluster = world.checker.newest();
         if let Some(permit) = cluster.permits().values().next() {
@@ -106,8 +106,8 @@ pub(crate) fn count_outcomes(cluster: &ClusterState) -> BTreeMap<&'static str, u
     ends
 }
 
-/// Returns why a server does not serve the right release: the one that the log has for it and, if `expects_stable`, the one of
-/// the group.
+/// Returns why a server does not serve the right release. It must run the release that the log
+/// records for it. If the caller expects the stable release, it must be that release too.
 fn server_mismatch(
     cluster: &ClusterState,
     host: Host,

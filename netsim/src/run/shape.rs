@@ -1,4 +1,5 @@
-//! Properties of a seed's mesh, chosen before the run.
+//! The shape of a mesh: its size, policy, clocks, latencies and features. A seed or scenario fixes
+//! these before the run starts.
 
 use core::time::Duration;
 
@@ -17,21 +18,21 @@ use crate::invariants::freeze;
 use crate::network::link::{Latency, ZONES};
 use crate::run::mesh::{gate, name};
 
-/// Maximum drift of a host's clock, in millionths: twice that of a poor crystal.
+/// Maximum drift of a host's clock, in parts per million: twice that of a poor crystal.
 const DRIFT_PPM_MAX: u64 = 200;
 
 /// Time for which some balancers ignore weights: usually until the second rollout has begun.
 const UNWEIGHTED_DURATION: Duration = Duration::from_secs(150);
 
-/// Silence after which a server of a mesh with churn is absent, in milliseconds.
+/// Time after which an unreachable server in a mesh with churn becomes absent, in milliseconds.
 const ABSENCE_TIMEOUT_MS: u64 = 30_000;
 
-/// People around a mesh whose servers come and go.
+/// Whether operators look after a mesh whose servers come and go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Churn {
-    /// All other faults happen too, and operators repair what they leave.
+    /// All other faults happen too, and operators repair the damage.
     Attended,
-    /// Nobody does anything but deploy, and close the permit of a lost server, which never expires.
+    /// Operators only deploy, and close the permit of a lost server, which never expires.
     Unattended,
 }
 
@@ -43,7 +44,7 @@ pub(crate) struct MeshShape {
     pub(crate) policy: PolicyChange,
     /// Number of entries between two snapshots of the log.
     pub(crate) log_tail: usize,
-    /// Clock drift of each host, in millionths.
+    /// Clock drift of each host, in parts per million.
     pub(crate) drift_ppm: Vec<i64>,
     /// Seconds by which each host's wall clock is ahead.
     pub(crate) wall_ahead: Vec<i64>,
@@ -52,19 +53,21 @@ pub(crate) struct MeshShape {
     pub(crate) pace: AnnounceTiming,
     /// Whether every service takes the same time for the same step.
     pub(crate) has_uniform_timing: bool,
-    /// Divisor of the time of a service's steps, beyond the minimum of each.
+    /// Factor by which the steps of a service are faster than usual. It does not shorten the
+    /// minimum time of a step.
     pub(crate) speedup: u32,
     /// Whether faults also happen while the mesh is founded and joined.
     pub(crate) early_faults: bool,
     /// Whether the first release is replaced halfway through its rollout.
     pub(crate) restarted_first: bool,
-    /// Balancer beside one of the hosts, whose daemon reads it.
+    /// Balancer on one of the hosts, whose daemon polls it.
     pub(crate) balancer: Option<BalancerParams>,
     /// Whether hooks take the services out of use and put them back.
     pub(crate) hooks: bool,
-    /// Hosts on which a client keeps a connection for as long as the process lives, as with a WebSocket.
+    /// Hosts on which a client keeps a connection for as long as the process lives, as with a
+    /// WebSocket.
     pub(crate) streams: Vec<usize>,
-    /// Way to the second slot of each host; empty if none has one.
+    /// How each host runs its second slot. Empty if no host has one.
     pub(crate) side_by_side: Vec<Option<SideBySide>>,
     /// Whether releases have static files.
     pub(crate) assets: bool,
@@ -153,7 +156,8 @@ impl MeshShape {
         }
     }
 
-    /// Draws hooks, freeze windows, cookies and canaries. They have their own generator, so that runs without them stay the same.
+    /// Draws hooks, freeze windows, cookies and canaries. They have their own generator, so that
+    /// runs without them stay the same.
     pub(crate) fn draw_options(&mut self, seed: u64) {
         let mut rng = Rng::new(seed ^ 0x0074_7261_6666_6963);
         self.draw_streams(seed);
@@ -185,7 +189,8 @@ impl MeshShape {
         }
     }
 
-    /// Gives the hosts second slots. Half of the meshes deploy blue-green, and the others mix all kinds of hosts.
+    /// Gives the hosts second slots. Half of the meshes deploy blue-green, and the others mix all
+    /// kinds of hosts.
     pub(crate) fn draw_slots(&mut self, seed: u64) {
         let mut rng = Rng::new(seed ^ 0x0073_6c6f_7473);
         let by_port = Some(SideBySide::Port(81));
@@ -216,8 +221,8 @@ impl MeshShape {
         }
     }
 
-    /// Puts a balancer on a witness, by whose readings servers become absent. Odd seeds have no operators, and nothing that asks
-    /// for one.
+    /// Lets servers come and go. Puts a balancer on a witness, whose status decides which servers
+    /// become absent. Odd seeds have no operators, and no features that need one.
     pub(crate) fn add_churn(&mut self, seed: u64) {
         self.witness = true;
         self.balancer =
@@ -239,7 +244,7 @@ impl MeshShape {
         self.witness && host + 1 == self.hosts
     }
 
-    /// Returns whether the balancer stands beside this host.
+    /// Returns whether the balancer runs on this host.
     pub(crate) fn watches(&self, host: Host) -> bool {
         self.balancer.as_ref().is_some_and(|balancer| balancer.host == host)
     }

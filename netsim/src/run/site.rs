@@ -1,4 +1,5 @@
-//! Owners of the site: they deploy it again and again, whatever happens to the service on the same hosts.
+//! Simulated owners of the site of files. They keep deploying the site, whatever happens to the
+//! service on the same hosts.
 
 use core::time::Duration;
 
@@ -21,14 +22,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(6);
 /// Longest time for which a maintenance page fails all probes.
 const MAINTENANCE_PAGE_DURATION_MAX: Duration = Duration::from_secs(40);
 
-/// Owners of the site.
 #[derive(Debug, Default)]
 pub(crate) struct SiteOwners {
-    /// Whether the site fails all probes until the rollouts of the service are over. These must end nevertheless.
+    /// Whether the site fails all probes until the rollouts of the service are over. Those rollouts
+    /// must finish anyway.
     pub(crate) are_negligent: bool,
     next_poll: Instant,
     sequence: u64,
-    /// Release that they have made, and that has had no rollout yet.
+    /// Release that the owners have built, and that has had no rollout yet.
     pending: Option<ReleaseId>,
 }
 
@@ -99,7 +100,8 @@ impl RunDriver {
         submit(world, host, operation);
     }
 
-    /// Seeds the next release of the site, and returns the request that registers it. One in three has a task for each server.
+    /// Seeds the next release of the site, and returns the request that registers it. One in three
+    /// has a task for each server.
     fn seed_site_release(&mut self, world: &mut World, host: usize, is_bad: bool) -> Operation {
         self.owners.sequence += 1;
         let task = TaskSummary { name: name("migrate"), when: TaskTime::Before, each_server: true };
@@ -113,7 +115,8 @@ impl RunDriver {
     }
 }
 
-/// Returns why the site has not settled: every server must count, and show the release of the group.
+/// Returns why the site has not settled: every server must count, and show the release of the
+/// group.
 pub(super) fn unsettled_reason(world: &World) -> Option<String> {
     let group = world.checker.newest().groups().get(&site())?;
     if let Some(rollout) = group.active() {

@@ -1,4 +1,5 @@
-//! Branch that followers watch: its pushes, and another group that may get each of them first.
+//! Model of the branch that followers watch: its pushes, and an optional preceding group (such as
+//! staging) that gets each push first.
 
 use core::time::Duration;
 
@@ -13,7 +14,8 @@ use crate::host::store::ReleaseBehavior;
 use crate::run::driver::RunDriver;
 use crate::run::scenario::Scenario;
 
-/// Time limit for followers to begin a rollout in a mesh that is at rest: a request that waits in vain, a check, and a build.
+/// Time limit for followers to begin a rollout in an idle mesh. It covers a request that times out,
+/// a check of the source, and a build.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Push of a scenario.
@@ -27,10 +29,10 @@ pub(crate) struct Push {
     release: Option<ReleaseBehavior>,
     /// Number of the earlier push to which this one sets the branch back, counted from 1.
     back_to: Option<usize>,
-    /// Least time of a build.
+    /// Minimum duration of a build.
     #[serde(default, with = "seconds")]
     pub(crate) builds_for: Duration,
-    /// Least time from the choice of the release's number to its registration.
+    /// Minimum time from choosing the release's sequence number to registering the release.
     #[serde(default, with = "seconds")]
     pub(crate) packs_for: Duration,
     /// Time after the push in which its builds fail, as with a full disk.
@@ -51,14 +53,15 @@ pub(crate) struct SimulatedBranch {
     began: Instant,
     /// Pushes with their commits, oldest first.
     pushes: Vec<(String, Push)>,
-    /// Time after each push from which the group that goes first runs it; zero if no group goes first.
+    /// Time after each push from which the preceding group runs it. Zero if there is no preceding
+    /// group.
     predecessor_delay: Duration,
     /// Last time at which followers had a reason to wait.
     blocked_at: Instant,
 }
 
 impl SimulatedBranch {
-    /// Returns the commit that was the latest one `ago`.
+    /// Returns the commit that was the head of the branch at `now` minus `ago`.
     fn head(&self, now: Instant, ago: Duration) -> Option<&String> {
         let is_pushed = |push: &Push| self.began.after(push.at + ago) <= now;
         self.pushes.iter().rev().find(|(_, push)| is_pushed(push)).map(|(commit, _)| commit)
@@ -77,7 +80,7 @@ impl SimulatedBranch {
         !self.predecessor_delay.is_zero()
     }
 
-    /// Returns the last rollout of the group that goes first.
+    /// Returns the last rollout of the preceding group.
     pub(crate) fn predecessor_rollouts(&self, now: Instant) -> Vec<RolloutSummary> {
         let done = |commit: &String| RolloutSummary {
             id: RolloutId::default(),
@@ -113,7 +116,8 @@ impl RunDriver {
         let pushes: Vec<_> = (1..).zip(pushes).map(named).collect();
         for (commit, push) in &pushes {
             world.checker.pushes.expect(commit.clone(), began.after(push.at + after));
-            // A follower's pause doubles, so the last one is about as long as all refusals before it.
+            // A follower doubles its pause after each failure, so the last pause is about as long
+            // as all failed attempts before it.
             let made_within = push.refused_for * 2 + push.builds_for + push.packs_for;
             self.plan.ends_at = self.plan.ends_at.max(began.after(push.at + after + made_within));
         }
@@ -126,7 +130,8 @@ impl RunDriver {
 }
 
 impl World {
-    /// Returns whether the latest push still lacks its rollout. Liveness: without faults and other rollouts, that does not last.
+    /// Returns whether the latest push still waits for its rollout. Fails the run if that lasts too
+    /// long without faults or other rollouts.
     pub(crate) fn awaits_push(&mut self) -> bool {
         let Some((commit, _)) = self.source.pushes.last() else { return false };
         if self.checker.pushes.has_latest_had_rollout() {

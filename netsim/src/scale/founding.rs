@@ -1,4 +1,5 @@
-//! Founds a mesh in which all nodes have joined and run a first release, as after a power cut without any data loss.
+//! Builds the initial state of a large mesh, in which all nodes have joined and have a first
+//! release installed. The run then starts as if after a power cut without data loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,11 +42,11 @@ pub(crate) struct InitialState {
     pub(crate) journal: DiskValue,
 }
 
-/// Founds a mesh of all `configs`, with `first` running everywhere. The first config is the founder's. The log already
-/// has the incarnation with which each node will start.
+/// Founds a mesh of all `configs`, with `first` running everywhere. The first config is the
+/// founder's. The log already has the incarnation with which each node will start.
 ///
 /// # Errors
-/// The log refuses a command, which is a defect.
+/// The log rejects a command, which is a bug.
 pub(crate) fn found_mesh(
     shape: &MeshShape,
     configs: &[NodeConfig],

@@ -1,9 +1,13 @@
-//! Measurements of a large mesh without faults: how long a release takes to reach every node, how long a rollout takes,
-//! and what that costs in messages.
+//! Measurements of a large mesh without faults: how long a release takes to reach every node, how
+//! long a rollout takes, and how many messages that costs.
 //!
-//! All nodes have joined at the start, see `founding`, and run the complete protocol. To save time, they share the
-//! states of the log, chunks have 4 MiB, and a message announces several of them. While they spread, events happen only
-//! at ticks. Events of one moment are handled together (see `parallel`), and properties are checked at intervals.
+//! All nodes have joined at the start (see `founding`), and run the complete protocol. These
+//! shortcuts save time:
+//! - The nodes share the cluster states in memory.
+//! - Chunks have 4 MiB, and one message announces several of them.
+//! - While chunks spread, events happen only at ticks.
+//! - Events of one short time window are handled together (see `parallel`).
+//! - Properties are checked only at intervals.
 
 use core::time::Duration;
 
@@ -32,7 +36,7 @@ const CHUNK_BYTES: u32 = 4 * 1024 * 1024;
 /// Capacity of each link in bytes per millisecond, each way: 1 Gbit/s.
 const LINK_BYTES_PER_MS: u64 = 125_000;
 
-/// Interval of events, and of sharing the links anew, while the release spreads.
+/// Interval at which events happen and bandwidth is reallocated while the release spreads.
 const TICK: Duration = Duration::from_millis(5);
 
 /// Pace at which neighbors announce new chunks: slow enough for several in a message.
@@ -45,14 +49,14 @@ const BATCHED_ANNOUNCEMENTS: AnnounceTiming = AnnounceTiming {
 /// Interval at which the progress of the run is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Interval at which the progress of the distribution is told.
+/// Interval at which the progress of the distribution is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Percentage of nodes that may be out at once; at least one node.
 const CAP_PERCENT: usize = 1;
 
-/// Time for which a service must be ready. Services also stop and start faster than in a seed, by the factor `SPEEDUP`: a
-/// restart takes some 1.5 s.
+/// Time for which a service must be ready. Services also stop and start faster than in other runs,
+/// by the factor `SPEEDUP`, so a restart takes about 1.5 s.
 const MIN_HEALTHY: Duration = Duration::from_millis(500);
 const SPEEDUP: u32 = 8;
 
@@ -69,12 +73,12 @@ pub struct ScaleOptions {
     pub nodes: usize,
     /// Seed of the run.
     pub seed: u64,
-    /// Full fidelity: neighbors announce new chunks as often as daemons do, and the links are shared anew with each
-    /// chunk.
+    /// Full fidelity: neighbors announce new chunks as often as real daemons do, and bandwidth is
+    /// reallocated with each chunk.
     pub full: bool,
     /// Threads that drive the daemons. They change only how long the run takes.
     pub threads: usize,
-    /// Virtual time after which the measurement of the rollout ends, if the rollout has not.
+    /// Virtual time after which the measurement stops, even if the rollout has not finished.
     pub rollout_limit: Option<Duration>,
 }
 
@@ -93,9 +97,10 @@ pub struct ScaleResults {
     pub frames_per_node: f64,
     /// Number of nodes that may be out at once.
     pub cap: u32,
-    /// Time from the order until the rollout was done, in seconds of virtual time.
+    /// Time from the deploy command until the rollout was done, in seconds of virtual time.
     pub rollout_s: f64,
-    /// `rollout_s` divided by the time of 1 + ceil((N-1)/k) median restarts, as the first server goes alone.
+    /// `rollout_s` divided by the time of 1 + ceil((N-1)/k) median restarts, as the first server
+    /// goes alone.
     pub over_restarts: f64,
     /// Frames per second that the leader sent and received during the rollout.
     pub leader_frames_per_s: f64,
@@ -123,11 +128,11 @@ struct ScaleRun<'a> {
     watcher: Option<LeaderObserver<'a>>,
 }
 
-/// Function that sees the leader ten times in each virtual second, until it returns `false`.
+/// Callback that observes the leader ten times per virtual second. Returning `false` ends the run.
 pub type LeaderObserver<'a> = &'a (dyn Fn(&Node, Instant) -> bool + Sync);
 
-/// Shows the leader of a large mesh to `watcher`, while a release spreads and is rolled out. To save time, the release and the
-/// links have a sixteenth of their size in [`scale`].
+/// Shows the leader of a large mesh to `watcher`, while a release spreads and is rolled out. To
+/// save time, the release and the links have a sixteenth of their size in [`scale`].
 ///
 /// # Errors
 /// Those of [`scale`], or `watcher` has ended the run.
@@ -144,7 +149,7 @@ pub fn watch(nodes: usize, watcher: LeaderObserver<'_>) -> Result<ScaleResults, 
     })
 }
 
-/// Runs a large mesh, and reports the progress to `report`, in virtual time.
+/// Runs a large mesh, and reports the progress to the callback, in virtual time.
 ///
 /// # Errors
 /// A property did not hold, or a part of the run did not end.
@@ -202,7 +207,7 @@ impl<'a> ScaleRun<'a> {
         self.roll_out(spread)
     }
 
-    /// Runs the simulation until `condition` holds. Returns how long that took.
+    /// Runs the simulation until the condition holds. Returns how long that took.
     fn run_until(&mut self, what: &str, condition: fn(&Self) -> bool) -> Result<Duration, String> {
         let begun = self.world.now;
         let (mut poll_at, mut report_at) = (begun, begun.after(PROGRESS_INTERVAL));
@@ -244,7 +249,7 @@ impl<'a> ScaleRun<'a> {
         }
     }
 
-    /// Tells how far the release has come, while it spreads.
+    /// Reports the progress of the distribution.
     fn report_distribution(&self, took: Duration) {
         let hosts = &self.world.hosts;
         let held: Vec<_> = hosts.iter().filter_map(|it| it.store.chunks_of(self.release)).collect();
@@ -262,7 +267,8 @@ impl<'a> ScaleRun<'a> {
         self.world.hosts[self.leader].daemon.as_ref()
     }
 
-    /// Returns whether all services are available by the leader's evidence, and all voters appointed.
+    /// Returns whether the leader's health reports show all services as available, and all voters
+    /// are appointed.
     fn is_ready(&self) -> bool {
         let Some(daemon) = self.leader_daemon() else { return false };
         let (cluster, Some(coordinator)) = (daemon.cluster(), daemon.coordinator()) else {
@@ -300,7 +306,8 @@ impl<'a> ScaleRun<'a> {
         self.world.meter = TrafficMeter::new(nodes);
         self.world.seed(SEED_HOST, built);
         submit(&mut self.world, SEED_HOST, Operation::Register { header });
-        // Only the distribution uses ticks: a rollout is timed to the millisecond, and has few events at once.
+        // Only the distribution uses ticks: a rollout is timed to the millisecond, and has few
+        // events at once.
         self.world.queue.tick = (!self.full).then_some(TICK);
         let took = self.run_until("the release is everywhere", Self::is_everywhere)?.as_secs_f64();
         self.world.queue.tick = None;

@@ -1,7 +1,8 @@
 //! Large meshes without faults.
 //!
-//! * `measurement`: how long releases and rollouts take; `founding`: the initial state
-//! * `parallel`: handles the events of a short time on all processors
+//! - `measurement`: how long distribution and rollouts take
+//! - `founding`: the initial state
+//! - `parallel`: handles the events of a short time window on all processors
 
 pub mod founding;
 pub mod measurement;

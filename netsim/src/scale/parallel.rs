@@ -1,8 +1,13 @@
-//! Parallel simulation of meshes without faults that are too large to handle event by event. All inputs of a short
-//! moment are passed to the daemons on all processors, because no frame gets from one to another within it. The speed
-//! of the threads changes nothing: one thread at a time drives each daemon, with its inputs in order and at their own
-//! times. The outputs take effect afterwards, in order of time. Events that follow within the same moment, such as a
-//! short timer or a fast disk's sync, happen at its end.
+//! Parallel simulation of meshes without faults that are too large to handle event by event.
+//!
+//! Time advances in windows that are shorter than any network delay, so no frame gets from one
+//! daemon to another within a window. All inputs of a window can therefore be passed to the daemons
+//! in parallel.
+//!
+//! The result does not depend on the speed of the threads. Only one thread drives each daemon, with
+//! its inputs in order and at their own times. The outputs take effect afterwards, in order of
+//! time. Events that these cause within the same window, such as a short timer or a fast disk sync,
+//! happen at the end of the window.
 
 use core::time::Duration;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,7 +20,7 @@ use crate::engine::event::{Event, Host};
 use crate::engine::world::{World, panic_message};
 use crate::host::simulated_host::SimulatedHost;
 
-/// Number of inputs that are not worth a second thread.
+/// Up to this number of inputs, a second thread is not worth its cost.
 const SEQUENTIAL_INPUTS_MAX: usize = 16;
 
 /// Input for a daemon, with its time.
@@ -30,14 +35,16 @@ struct TimedOutputs {
     at: Instant,
     host: Host,
     outputs: Vec<Output>,
-    /// Time at which the daemon wants to be woken, by its own clock. Only its last input of a moment sets this.
+    /// Time at which the daemon wants to be woken, by its own clock. Only its last input of a
+    /// window sets this.
     wake: Option<Instant>,
     panic: Option<String>,
 }
 
 impl World {
-    /// Handles the next event and all others within `window` after it, up to the first one that concerns more than one
-    /// daemon. Returns false if there is none. No frame may take less than `window`.
+    /// Handles the next event and all others in the time window after it, up to the first event
+    /// that concerns more than one daemon. Returns `false` if no event is left. No frame may take
+    /// less time than the window.
     pub(crate) fn handle_window(&mut self, window: Duration) -> bool {
         debug_assert!(self.checker.sampled, "the other checks look at each event");
         let Some(first) = self.pop() else { return false };
@@ -67,8 +74,8 @@ impl World {
         true
     }
 
-    /// Returns the input that an event is for its daemon, or `Ok(None)` if that is dead. An event that concerns more
-    /// than one daemon is given back.
+    /// Converts an event into an input for its daemon, or `Ok(None)` if the daemon is dead. An
+    /// event that concerns more than one daemon is returned as `Err`.
     fn independent_input(
         &mut self,
         event: Event,
@@ -86,7 +93,8 @@ impl World {
         Ok(input.map(|input| TimedInput { at: self.now, host, input }))
     }
 
-    /// Returns whether a probe concerns only its daemon: an earlier input of the same moment may change the answer.
+    /// Returns whether a probe concerns only its daemon. An earlier input of the same window may
+    /// change the result of the probe.
     fn is_probe_independent(&self, host: Host, daemon_run: u64, inputs: &[TimedInput]) -> bool {
         let machine = &self.hosts[host];
         let answers = machine.daemon_run == daemon_run

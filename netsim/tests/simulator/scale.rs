@@ -16,7 +16,8 @@ fn rollout_has_little_overhead_and_respects_the_cap() {
     assert_eq!((results.nodes, results.cap), (NODES, 1));
     assert!(results.over_restarts <= 1.05, "{results:?}");
     assert_eq!(results.most_down, 1, "{results:?}");
-    // The release cannot spread faster than the links allow, and must not go from node to node in turn.
+    // The release cannot spread faster than the links allow, and must not travel through the nodes
+    // one at a time.
     assert!((1.0..1.6).contains(&results.over_bound), "{results:?}");
     assert!(results.copies_between_zones <= 1.5, "{results:?}");
     assert_eq!(run(4), Ok(results), "which thread is faster shows");

@@ -1,4 +1,5 @@
-//! Test of the scenarios in `scenarios/`, which must end as they say, whatever the seed.
+//! Runs the files in `scenarios/`. Each must end with the outcome that it states, whatever the
+//! seed.
 
 use core::time::Duration;
 use std::path::{Path, PathBuf};
@@ -109,10 +110,10 @@ fn push_is_rebuilt_if_its_sequence_number_is_too_low() {
     assert!(steps.contains_key("push built again"), "the scenario does not show what it is for");
 }
 
-/// The holder asks again after a moment, instead of waiting until the answer is overdue, which would lose a second.
+/// The holder retries after a moment. Waiting until the response is overdue would lose a second.
 #[test]
 fn leader_that_has_not_applied_a_grant_yet_barely_delays_the_holder() {
-    // With some seeds, two operators order the two releases at once, and only one is rolled out.
+    // With some seeds, two operators deploy the two releases at once, and only one is rolled out.
     let mut runs =
         (1..=10).map(|seed| run_scenario(&scenario_dir().join("slow-leader.toml"), seed));
     let summary = runs

@@ -1,4 +1,5 @@
-//! Tests for every change: seeds with faults, the deliberate mistakes, and the same result in another process.
+//! Tests that run for every change: random seeds with faults, the mutants, and determinism across
+//! processes.
 
 use std::process::Command;
 
@@ -8,8 +9,8 @@ use baton_netsim::{
     options_for, run,
 };
 
-/// Number of seeds with faults that must hold: a minute on two cores. `netsim explore` runs more of them. A debug build
-/// is about ten times slower.
+/// Number of seeds with faults that must hold: a minute on two cores. `netsim explore` runs more of
+/// them. A debug build is about ten times slower.
 const SEEDS: u64 = if cfg!(debug_assertions) { 4 } else { 40 };
 
 fn assert_seeds_pass(seeds: impl Iterator<Item = u64>) {
@@ -152,8 +153,9 @@ fn run_without_faults(hosts: usize) -> SimulationSummary {
     run(1, &SimulationOptions { hosts, faults: false, ..SimulationOptions::default() }).unwrap()
 }
 
-/// With 20 nodes at 10 %, two restart at a time after the first one; with 19, one at a time. Eleven rounds of the
-/// former take hardly longer than eleven of the latter. No node restarts twice, and a free permit is granted at once.
+/// With a cap of 10 %, a mesh of 19 nodes restarts one at a time. A mesh of 20 restarts two at a
+/// time after the first, which makes eleven rounds. These must take barely longer than eleven
+/// single restarts: no node restarts twice, and a free permit is granted at once.
 #[test]
 fn rollout_without_faults_takes_barely_longer_than_its_restarts() {
     let [alone, both] = [19, 20].map(run_without_faults);
@@ -166,7 +168,8 @@ fn rollout_without_faults_takes_barely_longer_than_its_restarts() {
     assert!(ratio <= 1.05, "{ratio:.3}: {single:?}, {:?}", both.restarts);
 }
 
-/// Returns the number of seeds within which a mistake must be caught: about twice as many as it takes today.
+/// Returns the number of seeds within which a mutant must be caught: about twice as many as it
+/// needs.
 fn seeds_to_catch(mutant: Mutant) -> u64 {
     match mutant {
         Mutant::BeginWithoutEcho
@@ -280,14 +283,15 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         Mutant::StageInFreeze | Mutant::WeightForgotten => 200,
         // Not in `MUTANTS`: the simulator sends no requests that a missing drain could fail.
         Mutant::DrainLeftOut => 0,
-        // A lie of leaders in all other runs, which must do no harm.
+        // Lying leaders use this mutant in all other runs, where it must do no harm.
         Mutant::AuthorsUnchecked => 0,
-        // A lie of real daemons. The simulator has liars of its own.
+        // Makes real daemons lie. The simulator has its own liars.
         Mutant::ServesWrongBytes => 0,
     }
 }
 
-/// Mistakes that need more seeds take minutes: `netsim mutants` makes all of them.
+/// Runs only the mutants that few seeds catch. The others take minutes, and `netsim mutants` runs
+/// them all.
 #[test]
 fn quick_mutants_are_caught() {
     let is_quick =
@@ -295,7 +299,7 @@ fn quick_mutants_are_caught() {
     let is_caught = |mutant: Mutant| {
         let unmutated = options_for(mutant);
         let options = SimulationOptions { mutant: Some(mutant), ..unmutated.clone() };
-        // A seed that also fails without the mistake has caught something else.
+        // A seed that also fails without the mutant has found a different bug.
         (1..=seeds_to_catch(mutant))
             .any(|seed| run(seed, &options).is_err() && run(seed, &unmutated).is_ok())
     };

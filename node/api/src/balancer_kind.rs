@@ -1,4 +1,4 @@
-//! Load balancers that a node can read.
+//! The load balancers that baton supports.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ pub enum BalancerKind {
 }
 
 impl BalancerKind {
-    /// Returns the name for people.
+    /// Returns the display name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Haproxy => "HAProxy",
@@ -23,7 +23,8 @@ impl BalancerKind {
         }
     }
 
-    /// Returns the command that writes a group into the balancer. `file` is HAProxy's.
+    /// Returns the command that adds a group to the balancer's configuration. Only HAProxy uses
+    /// `file`.
     pub fn apply_command(self, group: &str, file: &Path) -> String {
         match self {
             Self::Haproxy => format!("baton lb haproxy -g {group} --apply {}", file.display()),

@@ -1,4 +1,5 @@
-//! Messages between a build job and the command that has submitted it. Both are baton, so scripts cannot rely on them.
+//! Protocol between a build job on a server and the command that submitted it. It is internal to
+//! baton, so scripts cannot rely on it.
 
 use baton_base::id::{ChunkHash, NodeId, ServiceName, Version};
 use baton_mesh::signed_header::SignedHeader;
@@ -7,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::exit::CommandError;
 
-/// Random name of a job.
+/// Chosen at random.
 pub type JobId = u64;
 
-/// Chunks that one [`BuildJobRequest::Offer`] may name.
+/// Maximum number of chunks in one [`BuildJobRequest::Offer`].
 pub const OFFERED_CHUNKS_MAX: usize = 1024;
 
 /// Server that builds for a group.
@@ -34,59 +35,57 @@ pub struct BuildMessage {
 }
 
 impl BuildMessage {
-    /// Wraps a frame.
     pub fn from_frame(frame: &[u8]) -> Self {
         Self { frame: BASE64.encode(frame) }
     }
 
-    /// Returns the frame. A malformed one is empty, and fails to decode.
+    /// Returns the frame. Malformed Base64 yields an empty frame, which then fails to decode.
     pub fn frame(&self) -> Vec<u8> {
         BASE64.decode(self.frame.as_bytes()).unwrap_or_default()
     }
 }
 
-/// Body of a [`BuildCall`](baton_rollout::cluster::build_request::SignedBuildRequest). Each can be repeated.
+/// Body of a [`BuildCall`](baton_rollout::cluster::build_request::SignedBuildRequest). Every
+/// request is safe to retry.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum BuildJobRequest {
     /// Asks which of these chunks are missing.
     Offer(Vec<ChunkHash>),
-    /// Stores chunks.
     Put(Vec<serde_bytes::ByteBuf>),
-    /// Starts a job, or finds the same one.
+    /// Starts a job, or returns the existing job for an identical submission.
     Submit(BuildSubmission),
     /// Asks for the state of a job, and its output from this offset on.
     Watch(JobId, u64),
     /// Gives a job the signature that it awaits.
     Sign(JobId, SignedHeader),
-    /// Ends a job.
     Cancel(JobId),
 }
 
-/// Sources that a key wants to be built. It can name nothing on the server.
+/// Sources that the holder of a signing key wants built. A submission cannot refer to any path on
+/// the server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BuildSubmission {
-    /// Chunks of the list of the files.
+    /// Chunks that hold the file list.
     pub list: Vec<ChunkHash>,
-    /// Service, instead of the one in `baton.toml`.
+    /// Overrides the service in `baton.toml`.
     pub service: Option<ServiceName>,
-    /// Version, instead of the one that the commit suggests.
+    /// Overrides the version that is derived from the commit.
     pub version: Option<Version>,
-    /// Whether the build takes nothing from earlier ones.
+    /// Whether the build reuses nothing from earlier builds.
     pub is_clean: bool,
-    /// Whether the build runs although another rollout is under way.
+    /// Whether to build even though another rollout is in progress.
     pub queues: bool,
 }
 
-/// Answer to a [`BuildJobRequest::Submit`].
+/// Response to a [`BuildJobRequest::Submit`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct SubmitResponse {
-    /// Job that does the work.
     pub id: JobId,
-    /// Whether an earlier command has started it.
+    /// Whether an earlier command had already started this job.
     pub is_repeated: bool,
 }
 
-/// Answer to a [`BuildJobRequest::Watch`].
+/// Response to a [`BuildJobRequest::Watch`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct BuildJobProgress {
     /// New output.
@@ -97,23 +96,22 @@ pub struct BuildJobProgress {
     pub state: JobState,
 }
 
-/// Line of a job's output.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum BuildOutputLine {
-    /// For standard output, if a person reads it.
+    /// For standard output, unless the command prints JSON.
     Output(String),
     /// For standard error.
     Error(String),
 }
 
-/// State of a job.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum JobState {
-    /// The job works, or waits for its turn.
+    /// The job is running or queued.
     Running,
-    /// The key must sign this header.
+    /// The submitter must sign this header.
     AwaitsSignature(SignedHeader),
-    /// The job has started the rollout with this id. For a key on another machine, it has made the release with this id.
+    /// Holds the id of the rollout that the job started. If the signing key is on another machine,
+    /// holds the id of the new release instead.
     Done(String),
     /// The job has failed, or was canceled.
     Failed(CommandError),

@@ -1,7 +1,9 @@
-//! Today's names of commands, and the manual's words, in texts of the replicated state and in fixed values of JSON fields.
+//! Rewrites legacy command names and terms in messages to the ones that the help and the manual
+//! use.
 //!
-//! Members of all versions must store the same words for a refusal or a pause, so these texts keep the first names of commands. Those
-//! still work, but no help lists them.
+//! Members of all versions must store identical text for a rejection or a pause, so the replicated
+//! state and fixed JSON values keep the legacy names. Those commands still work, but the help does
+//! not list them.
 
 const REPLACEMENTS: &[(&str, &str)] = &[
     ("baton credential", "baton key"),
@@ -24,7 +26,7 @@ const REPLACEMENTS: &[(&str, &str)] = &[
     ("the mesh is below level 4", "the features of baton 0.4 (level 4) are not turned on"),
 ];
 
-/// Returns the text as people get it.
+/// Returns the text as it is shown to admins.
 pub fn with_current_names(text: impl ToString) -> String {
     REPLACEMENTS.iter().fold(text.to_string(), |text, (old, new)| text.replace(old, new))
 }

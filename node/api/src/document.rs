@@ -1,4 +1,5 @@
-//! Request and answer about the document of a group.
+//! Request and response types for a group's document: all of the group's settings as one value,
+//! which is read and replaced as a whole.
 
 use baton_rollout::cluster::document::GroupDocument;
 use serde::{Deserialize, Serialize};
@@ -36,7 +37,7 @@ pub struct DocumentRequest {
 }
 
 impl DocumentRequest {
-    /// Returns the request for a dry run, by the person who runs this command.
+    /// Returns a dry-run request on behalf of the user who runs this command.
     pub fn preview(document: GroupDocument, replaces: u64) -> Self {
         Self {
             document,
@@ -49,7 +50,7 @@ impl DocumentRequest {
 }
 
 impl SettingsView {
-    /// Returns the settings for which a server is prepared.
+    /// Returns the settings that provisioning a server needs.
     pub fn for_provisioning(document: &GroupDocument) -> Self {
         Self {
             port: document.port,

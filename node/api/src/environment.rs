@@ -1,4 +1,4 @@
-//! Environment of a service, as `baton run` needs it.
+//! The environment of a running service, in which `baton run` executes a command.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Errors of the API.
+//! The API's error type, and how it maps to HTTP statuses and exit codes.
 
 use axum::Json;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
@@ -43,22 +43,18 @@ pub enum ApiErrorKind {
 }
 
 impl ApiError {
-    /// Creates an error of this kind.
     pub fn new(kind: ApiErrorKind, error: impl ToString) -> Self {
         Self { error: super::with_current_names(error), kind }
     }
 
-    /// Creates an error about a malformed or refused request.
     pub fn refused(error: impl ToString) -> Self {
         Self::new(ApiErrorKind::Refused, error)
     }
 
-    /// Creates an error about a subject that does not exist.
     pub fn unknown(error: impl ToString) -> Self {
         Self::new(ApiErrorKind::Unknown, error)
     }
 
-    /// Creates an error about a node that cannot answer now.
     pub fn busy(error: impl ToString) -> Self {
         Self::new(ApiErrorKind::Busy, error)
     }

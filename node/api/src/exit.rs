@@ -1,25 +1,25 @@
-//! Exit codes. Scripts rely on them.
+//! Exit codes of the command line, and the error type that carries one. Scripts rely on the codes.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitCode, ExitStatus};
 
 use serde::{Deserialize, Serialize};
 
-/// Exit code of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Exit {
-    /// The command has done its work.
+    /// Success.
     Done = 0,
-    /// Error without a code of its own, or a rollout that a person has aborted.
+    /// An error without a specific code, or a rollout that an admin has aborted.
     Error = 1,
-    /// Wrong usage, a refused command, or a plan that is blocked.
+    /// Wrong usage, a rejected command, or a blocked plan.
     Refused = 2,
     /// The release has failed, and was rolled back.
     RolledBack = 3,
-    /// A person must act: the rollout is paused or blocked, `baton doctor` or `baton status --check` has a finding, or the daemon is in no mesh yet.
+    /// An admin must act: the rollout is paused or blocked, `baton doctor` or
+    /// `baton status --check` reports a problem, or the daemon is in no mesh yet.
     Paused = 4,
-    /// Another rollout is in the way.
+    /// Another rollout conflicts with this command.
     Conflict = 5,
     /// Too few voters reach each other.
     NoQuorum = 6,
@@ -32,7 +32,7 @@ pub enum Exit {
 }
 
 impl Exit {
-    /// Returns the code with which another baton has ended.
+    /// Converts the exit status of another baton process. Unknown codes become [`Exit::Error`].
     pub fn from_status(status: ExitStatus) -> Self {
         let all = [
             Self::Done,
@@ -55,7 +55,8 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Returns the exit code of a command that baton has run, as a shell would.
+/// Returns the exit code of a child process as a shell would: 128 plus the signal number if a
+/// signal killed it.
 pub fn shell_exit_code(status: ExitStatus) -> ExitCode {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1).into()
@@ -66,12 +67,11 @@ pub fn shell_exit_code(status: ExitStatus) -> ExitCode {
 pub struct CommandError {
     /// Message that says what is wrong, and what to do.
     pub message: String,
-    /// Exit code of the command.
     pub exit: Exit,
 }
 
 impl CommandError {
-    /// Fills in the group where the advice of a stored refusal leaves it open.
+    /// Replaces the `GROUP` placeholder in the advice of a stored rejection.
     #[must_use]
     pub fn in_group(self, group: impl std::fmt::Display) -> Self {
         Self {
@@ -80,16 +80,14 @@ impl CommandError {
         }
     }
 
-    /// Creates an error about wrong usage.
+    /// Creates an error for wrong usage or a rejected command.
     pub fn refused(message: impl ToString) -> Self {
         Self { message: message.to_string(), exit: Exit::Refused }
     }
 
-    /// Creates an error without a code of its own.
     pub fn error(message: impl ToString) -> Self {
         Self { message: message.to_string(), exit: Exit::Error }
     }
 }
 
-/// Result of a command.
 pub type CommandResult = Result<Exit, CommandError>;

@@ -1,4 +1,4 @@
-//! Mesh at one moment, as an archive keeps it.
+//! Snapshot of the mesh that the daemon exports for a backup archive.
 
 use baton_base::codec;
 use baton_base::time::Instant;
@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::view::{self, AuditView, GroupView, NodeView, PastRolloutView, ReleaseView};
 use crate::wall_clock::unix_time;
 
-/// Version of the archive's layout.
 pub const ARCHIVE_VERSION: u32 = 1;
 
 /// Mesh at one moment, as a daemon hands it out for an archive.
@@ -48,7 +47,7 @@ pub struct ArchiveIndex {
 }
 
 impl Export {
-    /// Returns the mesh as this node has it.
+    /// Takes a snapshot of this node's view of the mesh.
     pub fn from_node(node: &Node, now: Instant) -> Self {
         let (cluster, state) = (node.cluster(), codec::encode(node.cluster()));
         let kept = cluster.groups().values().flat_map(|group| group.retained_releases());

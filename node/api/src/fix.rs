@@ -1,4 +1,6 @@
-//! Fixes: commands with their arguments, which become text only for a reader.
+//! Suggested fixes for problems. A fix stores its command as a list of arguments, and is rendered
+//! for the admin's shell: on a laptop, it gets the options or the `ssh` call that reach the right
+//! server.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -78,22 +80,23 @@ commands! {
     synchronize_clock() => "timedatectl set-ntp true",
 }
 
-/// Place from which a person types commands. The default is a shell on a server.
+/// Where the admin types commands. The default is a shell on a server.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ShellContext {
     /// Options with which baton reaches the mesh.
     pub options: Vec<String>,
-    /// Ways to the servers whose logins a laptop knows.
+    /// Routes to the servers whose SSH logins the laptop knows.
     pub servers: BTreeMap<String, SshRoute>,
-    /// On a laptop: `USER@` or nothing, which stands before the name of any other server.
+    /// Set only on a laptop: the prefix (`USER@` or empty) that turns the name of any other server
+    /// into an SSH login.
     pub user: Option<String>,
 }
 
-/// Way from a laptop to one server.
+/// How a laptop reaches one server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SshRoute {
-    /// Options of baton.
+    /// Options that make baton address this server.
     pub options: Vec<String>,
     /// Arguments of `ssh`, the destination last.
     pub ssh: Vec<String>,
@@ -117,7 +120,8 @@ impl Fix {
         Self { command: template.split(' ').map(fill).collect(), ..Self::default() }
     }
 
-    /// Returns a command that stands in a stored text, and that the parser of the command line has accepted.
+    /// Creates a fix from a command found in a stored message. The command line parser must have
+    /// accepted `args`.
     pub fn from_args(args: &[&str]) -> Self {
         Self { command: args.iter().map(ToString::to_string).collect(), ..Self::default() }
     }
@@ -139,14 +143,15 @@ impl Fix {
         Self { server: Some(server.to_string()), ..self }
     }
 
-    /// Adds options that a person has given earlier.
+    /// Appends options that the admin passed earlier.
     #[must_use]
     pub fn with_options(mut self, options: impl IntoIterator<Item = String>) -> Self {
         self.command.extend(options);
         self
     }
 
-    /// Returns the words before the command, and the command for the reader's shell. Either may be empty.
+    /// Returns the text that precedes the command, and the command for the admin's shell. Either
+    /// may be empty.
     pub fn parts(&self, shell: &ShellContext) -> (String, String) {
         let route = self
             .server
@@ -167,7 +172,7 @@ impl Fix {
                 } else {
                     " sudo"
                 };
-                // Two shells read these words.
+                // Quote twice: both the local and the remote shell parse these arguments.
                 let args = Vec::from_iter(self.command.iter().map(|word| shell_quote(word)));
                 format!("ssh -t {}{sudo} {}", shell_join(ssh), shell_join(&args))
             }

@@ -1,4 +1,5 @@
-//! Self-checks of the nodes: what the replicated state does not tell.
+//! Results of the nodes' self-checks: local facts, such as disk space and clock skew, that are not
+//! in the replicated state.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -315,7 +316,8 @@ pub struct LostFollower {
     pub successor: Option<String>,
 }
 
-/// Returns the name of the unit of a follower. No group has an @ in its name, so no service has this unit.
+/// Returns the name of a follower's systemd unit. Group names cannot contain `@`, so it never
+/// collides with the unit of a service.
 pub fn follower_unit(group: &GroupName) -> String {
     format!("baton-follow@{group}.service")
 }

@@ -1,4 +1,5 @@
-//! Requests to the servers of others, with the proxies and the certificates of this machine.
+//! HTTP client for external servers. It uses this machine's proxy settings and trusted
+//! certificates.
 
 use std::error::Error;
 use std::path::Path;
@@ -11,25 +12,24 @@ use reqwest::{Client, ClientBuilder, NoProxy, Proxy, Response};
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
 
-/// Bytes of an answer that are read.
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Time limit for a connection, with its handshake.
+/// Includes the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time limits for a whole download, and for a pause in it.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(900);
 const DOWNLOAD_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Directory of the system's certificates. A file that a variable names adds to them.
+/// The system's certificates. A bundle in `CURL_CA_BUNDLE` or `SSL_CERT_FILE` adds to them.
 const SYSTEM_CERTIFICATE_DIR: &str = "/etc/ssl/certs";
 
-/// Returns the first of these variables of the environment that is not empty.
+/// Returns the value of the first of these environment variables that is not empty.
 fn first_env_var(names: &[&str]) -> Option<String> {
     names.iter().filter_map(|name| std::env::var(name).ok()).find(|value| !value.is_empty())
 }
 
-/// Returns the proxies of the environment, by the rules of curl: lower case comes first, and `HTTP_PROXY` does not count.
+/// Reads the proxies from the environment as curl does: lowercase names take precedence, and
+/// `HTTP_PROXY` is ignored.
 fn proxies() -> Result<Vec<Proxy>, reqwest::Error> {
     let exceptions = first_env_var(&["no_proxy", "NO_PROXY"]).unwrap_or_default();
     if exceptions.trim() == "*" {
@@ -47,7 +47,8 @@ fn proxies() -> Result<Vec<Proxy>, reqwest::Error> {
         .collect()
 }
 
-/// Returns the certificates that this machine trusts. They are read each time, so that a new one needs no restart of the daemon.
+/// Returns the certificates that this machine trusts. They are read each time, so that a new one
+/// needs no restart of the daemon.
 pub fn trusted_certificates() -> Vec<CertificateDer<'static>> {
     let found = match first_env_var(&["CURL_CA_BUNDLE", "SSL_CERT_FILE"]) {
         Some(file) => {
@@ -65,7 +66,8 @@ pub fn trusted_certificates() -> Vec<CertificateDer<'static>> {
     found.certs
 }
 
-/// Returns the settings of a client that follows no redirect. It obeys `https_proxy`, `http_proxy` and `no_proxy`.
+/// Returns a builder for a client that follows no redirects, and honors `https_proxy`, `http_proxy`
+/// and `no_proxy`.
 pub fn builder() -> Result<ClientBuilder, String> {
     // Without any certificates, plain HTTP must still work.
     let mut roots = RootCertStore::empty();
@@ -89,7 +91,7 @@ pub fn client() -> Result<Client, String> {
     builder()?.build().map_err(describe_error)
 }
 
-/// Reads the body of an answer.
+/// Reads a response body of at most [`RESPONSE_BYTES_MAX`].
 pub async fn read_text(mut response: Response) -> Result<String, String> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(describe_error)? {
@@ -101,7 +103,7 @@ pub async fn read_text(mut response: Response) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-/// Writes a public file to `writer`. Follows redirects, but none from HTTPS to HTTP.
+/// Downloads a public file. Follows redirects, except from HTTPS to HTTP.
 pub async fn download(
     url: &str,
     mut writer: impl std::io::Write,
@@ -129,7 +131,7 @@ pub async fn download(
     Ok(())
 }
 
-/// Returns the pause that an answer asks for, in seconds or by a date.
+/// Parses the `Retry-After` header, which holds either seconds or a date.
 pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let until = || jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok();
@@ -138,7 +140,8 @@ pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     text.parse().ok().map(Duration::from_secs).or_else(by_date)
 }
 
-/// Says why a request has failed. Of its address, this names only the host: the rest may be a secret, and the reason is public.
+/// Describes why a request failed. The message is public, so it names only the host: the rest of
+/// the URL may be a secret.
 pub fn describe_error(error: reqwest::Error) -> String {
     let host = error.url().and_then(|url| url.host_str()).map(|host| format!("{host}: "));
     format!("{}{}", host.unwrap_or_default(), root_cause(&error.without_url()))

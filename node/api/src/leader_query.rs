@@ -1,4 +1,5 @@
-//! Questions of people that a node forwards to the leader, which alone knows all services.
+//! Queries from admins that a node forwards to the leader, because only the leader knows the state
+//! of all services.
 
 use baton_base::id::{GroupName, RolloutId};
 use baton_base::time::Instant;
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::view;
 
-/// Question to the leader. The answer is the JSON that the leader's own API returns.
+/// The response is the same JSON that the leader's own API returns.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LeaderQuery {
     /// See [`view::Status`].
@@ -17,18 +18,18 @@ pub enum LeaderQuery {
     Rollout(GroupName, Option<RolloutId>),
     /// See [`view::Plan`].
     Plan(GroupName, view::PlannedRelease),
-    /// The same for a rollout with a consent to downtime.
+    /// Like `Plan`, for a rollout that allows downtime.
     PlanWithDowntime(GroupName, view::PlannedRelease),
     /// See [`view::MaintenanceView`].
     Maintenance,
     /// Status, together with each [`view::ServerView`].
     Servers,
-    /// Members that do not answer, each as a [`MemberOutage`].
+    /// Unreachable members, each as a [`MemberOutage`].
     Silent,
 }
 
 impl LeaderQuery {
-    /// Answers another node, if this one leads.
+    /// Returns the response for another node, or `None` if this node is not the leader.
     pub fn respond(self, node: &Node, now: Instant) -> Option<Vec<u8>> {
         let response = match self {
             _ if !node.is_leader() => return None,
@@ -49,7 +50,7 @@ impl LeaderQuery {
         response.ok()
     }
 
-    /// Answers [`LeaderQuery::Silent`] if this node leads.
+    /// Returns the response to [`LeaderQuery::Silent`], or `None` if this node is not the leader.
     pub fn unreachable_members(node: &Node, now: Instant) -> Option<Vec<MemberOutage>> {
         Some(node.coordinator()?.reports().unreachable_members(now, node.cluster()))
     }

@@ -1,4 +1,5 @@
-//! Requests as programs for commit 7cfe56c send them. The description of the API has only the present forms.
+//! Accepts the legacy request formats that clients written for commit 7cfe56c send. The API
+//! description lists only the current formats.
 
 use baton_rollout::cluster::command::RolloutDirection;
 use baton_rollout::cluster::policy::PolicyChange;
@@ -8,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::request::GroupRequest;
 
-/// Reads a direction, or the value of the field `back`.
+/// Reads a direction, or the boolean of the legacy field `back`.
 pub(super) fn direction<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<RolloutDirection, D::Error> {
@@ -19,7 +20,8 @@ pub(super) fn direction<'de, D: Deserializer<'de>>(
     }
 }
 
-/// The settings stand in `change`, or beside `person`.
+/// The settings are either nested in `change` or, in the legacy format, at the top level next to
+/// `person`.
 impl<'de> Deserialize<'de> for GroupRequest {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
@@ -44,7 +46,8 @@ impl<'de> Deserialize<'de> for GroupRequest {
     }
 }
 
-/// Takes the settings as the options of `baton group set` do: choices in any case, and a cap as a number.
+/// Accepts the same spellings as the options of `baton group set`: choices in upper or lower case,
+/// and a cap as a number.
 fn normalize_spelling(mut change: Map<String, Value>) -> Map<String, Value> {
     for (key, value) in &mut change {
         match (key.as_str(), &*value) {

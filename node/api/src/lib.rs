@@ -1,11 +1,13 @@
-//! Interface of a node: JSON over HTTP, for the command line and for scripts. The daemon answers it.
+//! A node's API: JSON over HTTP, served by the daemon to the command line and to scripts.
 //!
-//! This crate needs nothing that only Linux has, so that the client can run on a laptop.
+//! This crate uses nothing Linux-specific, so that the client can run on a laptop.
 //!
-//! * `routes`: the table of all calls; [`client`]: makes them
-//! * [`request`], [`remote_request`], [`build_job`]: their bodies; [`error`]: their errors
-//! * [`view`], [`health`], [`monitoring`], [`export`], [`environment`], [`output`]: their answers; [`problems`], [`fix`]: the list of problems
-//! * [`context`], [`exit`], [`text`], [`wall_clock`]: what the work of every command needs; [`systemctl`], [`http_client`]: calls to systemd and to the web
+//! - `routes` lists all endpoints, and [`client`] calls them.
+//! - Request bodies: [`request`], [`remote_request`], [`build_job`]. Errors: [`error`].
+//! - Responses: [`view`], [`health`], [`monitoring`], [`export`], [`environment`], [`output`].
+//! - Problems that need an admin, and their fixes: [`problems`], [`fix`].
+//! - Support for every command: [`context`], [`exit`], [`text`], [`wall_clock`].
+//! - Calls to systemd and to external web servers: [`systemctl`], [`http_client`].
 
 pub mod balancer_kind;
 pub mod build_job;

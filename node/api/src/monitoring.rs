@@ -1,4 +1,4 @@
-//! Events, tests of notifications, and links to the web page.
+//! Response types for monitoring: events, test notifications, and sign-in links for the web page.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub struct EventId(pub u64);
 
 impl EventId {
-    /// Returns when this node has found the event.
+    /// Returns when this node detected the event.
     pub fn detected_at(self) -> UnixTime {
         UnixTime(self.0 / 1_000)
     }

@@ -1,4 +1,4 @@
-//! Output of a service on one server, page by page.
+//! Paginated log output of a service on one server.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! Entries in the list of problems, of which `baton status`, `baton doctor`, the page, the metrics and notifications are views.
+//! Problems that need an admin's attention. `baton status`, `baton doctor`, the web page, the
+//! metrics and notifications all show the same list.
 
 use std::fmt::{self, Display};
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::fix::{Fix, ShellContext};
 use crate::view::{first_line, list_names};
 
-/// Number of servers from which their equal problems are one line.
+/// The same problem on at least this many servers is reported in one line.
 const MERGED_SERVERS_MIN: usize = 3;
 
 /// Problem that needs a person.
@@ -48,14 +49,14 @@ pub enum Severity {
     Warning,
 }
 
-/// Changes of a problem that cause the events `problem` and `problem-ended`.
+/// Which changes of a problem emit the events `problem` and `problem-ended`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventPolicy {
-    /// Beginning and end.
+    /// The start and the end.
     Both,
-    /// Only the end: the beginning has an event of its own.
+    /// Only the end, because the start has a dedicated event.
     End,
-    /// None: it has its own events, or only a person at the server could see it.
+    /// Neither: the problem has dedicated events, or only an admin on the server could see it.
     Neither,
 }
 
@@ -68,12 +69,11 @@ macro_rules! kinds {
         pub enum ProblemKind { $($(#[$attribute])* $name),* }
 
         impl ProblemKind {
-            /// Returns the name of the check of `baton doctor`, which several kinds may share.
+            /// Returns the name of the `baton doctor` check. Several kinds may share one check.
             pub fn check(self) -> &'static str {
                 match self { $(Self::$name => $check),* }
             }
 
-            /// Returns which of its changes are events.
             pub fn announcement(self) -> EventPolicy {
                 match self { $(Self::$name => EventPolicy::$announcement),* }
             }
@@ -174,7 +174,7 @@ impl Display for Severity {
 }
 
 impl ProblemKind {
-    /// Returns a problem whose description stands by itself.
+    /// Creates a problem without a subject, for a description that is complete by itself.
     pub fn with_message(self, problem: impl Display) -> Problem {
         let (subject, group, servers, topic, since, fixes) = Default::default();
         let problem = shorten(&problem.to_string(), REASON_BYTES_MAX);
@@ -203,38 +203,33 @@ impl ProblemKind {
 }
 
 impl Problem {
-    /// Names the server.
     #[must_use]
     pub fn on_server(self, server: &str) -> Self {
         Self { servers: vec![server.to_owned()], ..self }
     }
 
-    /// Names the group.
     #[must_use]
     pub fn in_group(self, group: &str) -> Self {
         Self { group: Some(group.to_owned()), ..self }
     }
 
-    /// Sets the topic.
     #[must_use]
     pub fn with_topic(self, topic: impl Display) -> Self {
         Self { topic: shorten(&topic.to_string(), REASON_BYTES_MAX), ..self }
     }
 
-    /// Adds a fix.
     #[must_use]
     pub fn with_fix(self, fix: Fix) -> Self {
         self.with_fixes([fix])
     }
 
-    /// Adds any number of fixes.
     #[must_use]
     pub fn with_fixes(mut self, fixes: impl IntoIterator<Item = Fix>) -> Self {
         self.fixes.extend(fixes);
         self
     }
 
-    /// Returns a text that stays the same while the problem lasts.
+    /// Returns an id that is stable for as long as the problem lasts.
     pub fn id(&self) -> String {
         format!(
             "{}/{}/{}/{}",
@@ -245,7 +240,7 @@ impl Problem {
         )
     }
 
-    /// Makes one problem of the equal ones of many servers.
+    /// Merges a problem that many servers have into one entry.
     pub fn merge_similar(all: Vec<Self>) -> Vec<Self> {
         let mut similar = Vec::<Vec<Self>>::new();
         for problem in all {
@@ -269,7 +264,8 @@ impl Problem {
         similar.concat()
     }
 
-    /// Returns the sentence that names the servers after the first one, or nothing.
+    /// Returns the "Also affected are" sentence for the servers after the first one. Empty if there
+    /// are none.
     pub fn also_affected(&self) -> String {
         match self.servers.as_slice() {
             [_, others @ ..] if !others.is_empty() => {

@@ -1,4 +1,5 @@
-//! Bodies of the calls from outside the mesh.
+//! Request and response bodies for clients outside the mesh, such as a laptop or a CI job, which
+//! authenticate with a signing key.
 
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_mesh::signed_header::SignedHeader;
@@ -8,10 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::output::OutputQuery;
 
-/// Answer to the offer of a release.
+/// Response to a client that offers to upload a release.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum OfferResponse {
-    /// The mesh has this release, or another one of the same version and commit. Nothing is to be uploaded.
+    /// The mesh has this release, or another one of the same version and commit. Nothing is to be
+    /// uploaded.
     Known {
         /// Release that the mesh has.
         release: ReleaseId,
@@ -22,33 +24,31 @@ pub enum OfferResponse {
     Missing(Bitmap),
 }
 
-/// Request for the order to deploy a release, which the other end then signs.
+/// Asks the server to draft a deploy command, which the client then signs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DraftRequest {
-    /// Group to update.
     pub group: GroupName,
     /// Version or id of the release.
     pub release: String,
-    /// Whether the error guard leaves this rollout alone.
+    /// Whether to turn the error guard off for this rollout.
     #[serde(default)]
     pub no_error_guard: bool,
-    /// Person who acts.
+    /// Name of the admin who makes the request.
     pub person: String,
 }
 
-/// Order to sign.
+/// Operator command for the client to sign.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CommandDraft {
     /// Encoded [`CommandEnvelope`](baton_rollout::cluster::signed_command::CommandEnvelope).
     pub statement: Vec<u8>,
-    /// Header of the release that the order names, as its publisher has signed it.
+    /// Header of the release that the command names, as signed by its publisher.
     pub release: SignedHeader,
 }
 
 /// Request to preview a rollout. Changes nothing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RemotePlanRequest {
-    /// Group to update.
     pub group: GroupName,
     /// Version or id of a release.
     pub release: Option<String>,
@@ -57,17 +57,16 @@ pub struct RemotePlanRequest {
 /// Servers whose logs a key can read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LogSources {
-    /// Server that reads them for the key, and needs its pass.
+    /// Server that reads the logs on the key's behalf. It needs an `LogAccessPass` from the key.
     pub reader: NodeId,
     /// Servers of the group.
     pub servers: Vec<String>,
 }
 
-/// Request of a key for the lines of one server.
+/// Request for the log lines of one server, authorized by a signing key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RemoteOutputRequest {
-    /// Lines to read.
     pub query: OutputQuery,
-    /// Proof for that server that the key has asked.
+    /// Proves to that server that the key's holder made the request.
     pub pass: LogAccessPass,
 }

@@ -1,4 +1,5 @@
-//! Bodies and queries of requests, and the answer to those that change something.
+//! Request bodies and query parameters of the API, and [`Accepted`], the response to requests that
+//! change something.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! Needs of a release, and what the servers say about them.
+//! Preflight check: what a release requires of each server (processor, binaries, libraries,
+//! packages), and what the servers report as missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +61,8 @@ pub struct MissingRequirements {
 }
 
 impl MissingRequirements {
-    /// Names all that is missing, in one line for the servers that lack the same.
+    /// Lists everything that is missing, or returns `None` if nothing is. Servers that miss the
+    /// same things share a line.
     pub fn rejection_message(&self) -> Option<String> {
         (!self.missing.is_empty())
             .then(|| RolloutPlan::group_by_text(self.missing.iter()).join("\n"))

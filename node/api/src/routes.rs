@@ -1,6 +1,7 @@
-//! Table of all calls. The daemon serves from it, and each call is a method of the [`ApiClient`].
+//! Table of all API endpoints. The daemon builds its router from it, and each endpoint becomes a
+//! method of [`ApiClient`].
 //!
-//! To add a call, write its line here, and name its handler in `server/routes.rs`.
+//! To add an endpoint, add its line here and register its handler in `server/routes.rs`.
 
 use std::fmt::Display;
 use std::marker::PhantomData;
@@ -269,7 +270,8 @@ routes! {
     "Send a test to each destination"
     POST "/v1/notifications/trials" try_notifications() with AdminRequest -> Vec<NotificationTestResult>;
 
-    // Calls from outside the mesh. The other ones of that port, below, send files or come before the check of the server.
+    // Endpoints for clients outside the mesh. That port's other endpoints are defined by hand
+    // below, because they send files or are called before the client has verified the server.
     "Preview a rollout, within the rights of a key"
     POST "/v1/plan" plan_from_outside() with RemotePlanRequest -> RolloutPlan;
     "Draft the order to deploy a release"

@@ -1,4 +1,5 @@
-//! Requests and answers about the settings of a group. No answer has the value of a variable.
+//! Request and response types for a group's settings. No response contains the value of an
+//! environment variable, which may be a secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -270,7 +271,6 @@ impl SettingsView {
     }
 }
 
-/// Returns the variables of a group.
 pub fn variables(group: &Group) -> Vec<VariableView> {
     let settings = &group.settings;
     let in_force = settings.revision(settings.in_force);
@@ -317,7 +317,8 @@ impl BuildHistory {
     }
 }
 
-/// Returns a warning if a release was built with other values than those that a build for `group` would get.
+/// Returns a warning if a release was built with other values than those that a build for `group`
+/// would get.
 pub fn build_variables_warning(
     node: &Node,
     group: &GroupName,

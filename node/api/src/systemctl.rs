@@ -1,11 +1,11 @@
-//! Commands for systemd, and words in the files of its units.
+//! Runs `systemctl`, and quotes arguments for systemd unit files.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use baton_files::paths::{DATA_DIR, SOCKET_NAME};
 
-/// Returns a text as one word of a command in a unit file (systemd.service(5), "Command lines").
+/// Quotes one argument of a command in a unit file (systemd.service(5), "Command lines").
 pub fn quote_argument(argument: &str) -> String {
     let mut quoted = String::from("\"");
     for character in argument.chars() {
@@ -24,18 +24,19 @@ pub fn quote_argument(argument: &str) -> String {
 /// The unit that baton's package installs.
 pub const DAEMON_UNIT: &str = "baton.service";
 
-/// Whether the unit runs a daemon that is meant to answer on `socket`.
+/// Returns whether [`DAEMON_UNIT`] is active and `socket` is the default socket, on which its
+/// daemon listens.
 pub fn runs_daemon_for(socket: &Path) -> bool {
     socket == Path::new(DATA_DIR).join(SOCKET_NAME)
         && systemctl(&["is-active", DAEMON_UNIT]).is_ok()
 }
 
-/// Runs `systemctl`, and returns its error.
+/// Runs `systemctl`. On failure, the error holds its standard error.
 pub fn systemctl(arguments: &[&str]) -> Result<(), String> {
     systemctl_output(arguments).map(drop)
 }
 
-/// Runs `systemctl`, and returns what it prints, or its error.
+/// Like [`systemctl`], but returns the standard output.
 pub fn systemctl_output(arguments: &[&str]) -> Result<String, String> {
     let output = Command::new("systemctl").args(arguments).stdin(Stdio::null()).output();
     match output {
@@ -47,7 +48,8 @@ pub fn systemctl_output(arguments: &[&str]) -> Result<String, String> {
     }
 }
 
-/// Returns a word of a command for `systemd-run`. systemd replaces variables in it, and `$$` by `$`.
+/// Escapes an argument for `systemd-run`. systemd expands variables in arguments, and reads `$$` as
+/// `$`.
 pub fn escape_dollars(argument: &str) -> String {
     argument.replace('$', "$$")
 }

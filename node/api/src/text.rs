@@ -1,18 +1,19 @@
-//! Lists of paths in messages.
+//! Text helpers for messages: shortened path lists, a warning about overridden variables, and
+//! removal of terminal colors.
 
 use std::path::PathBuf;
 
-/// Paths that a message names.
 const LISTED_PATHS_MAX: usize = 10;
 
-/// Names the first paths, and counts the others. Those at the top of their directory come first.
+/// Lists the first [`LISTED_PATHS_MAX`] paths and counts the rest. The shallowest paths come first.
 pub fn list_paths(paths: &[PathBuf]) -> String {
     let mut paths = paths.to_vec();
     paths.sort_by_key(|path| (path.iter().count(), path.clone()));
     list_first_paths(&paths, LISTED_PATHS_MAX)
 }
 
-/// Names the first `limit` paths, and counts the others. Anybody may have chosen a name, so its control characters are escaped.
+/// Lists the first `limit` paths and counts the rest. File names are untrusted, so control
+/// characters are escaped.
 pub fn list_first_paths(paths: &[PathBuf], limit: usize) -> String {
     let escape = |character: char| {
         if character.is_control() {
@@ -29,7 +30,8 @@ pub fn list_first_paths(paths: &[PathBuf], limit: usize) -> String {
     }
 }
 
-/// Says that these variables of a group override those of the release; `None` if there are none.
+/// Returns a warning that these group variables override the release's values, or `None` if `names`
+/// is empty.
 pub fn override_warning<'a>(
     group: &str,
     names: impl IntoIterator<Item = &'a String>,
@@ -44,7 +46,7 @@ pub fn override_warning<'a>(
     })
 }
 
-/// Returns the output of a program without the codes for a terminal, such as those of colors.
+/// Removes terminal escape codes, such as colors.
 pub fn strip_ansi_codes(output: &str) -> String {
     anstream::adapter::strip_str(output).to_string()
 }

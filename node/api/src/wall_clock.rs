@@ -1,16 +1,17 @@
-//! Time of day on this machine.
+//! This machine's wall clock, and the automatic release versions that are derived from it.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::Version;
 
-/// Returns the time by the clock of this machine.
+/// Returns the time since the Unix epoch, or zero if the clock is set earlier than that.
 pub fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Returns the version of a release that nobody named: the time in seconds since 1970, or the next second that is not `taken`.
+/// Returns a version for a release that was given none: `t` and the Unix time in seconds,
+/// incremented until it is not in `taken`.
 pub fn timestamp_version(taken: impl IntoIterator<Item = Version>) -> Version {
     let (taken, mut second) = (taken.collect_set(), unix_time().as_secs());
     loop {
@@ -24,5 +25,5 @@ pub fn timestamp_version(taken: impl IntoIterator<Item = Version>) -> Version {
     }
 }
 
-/// Automatic versions that a command tries, if other machines have taken them first.
+/// How many automatic versions a command tries, because another machine may take one first.
 pub const VERSION_ATTEMPTS: usize = 16;

@@ -1,4 +1,5 @@
-//! Archive of a mesh: a tar file with `index.json`, `state` and `releases/ID.release`. See `docs/reference/formats.md`.
+//! Reads and writes the backup archive of a mesh: a tar file with `index.json`, `state` and
+//! `releases/ID.release`. See `docs/reference/formats.md`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,7 +23,7 @@ const STATE_ENTRY: &str = "state";
 /// Maximum size of the index and of the state, in bytes.
 const PART_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// Part of the index that an import reads.
+/// The fields of the index that an import checks.
 #[derive(Deserialize)]
 struct IndexChecks {
     archive_version: u32,
@@ -30,7 +31,6 @@ struct IndexChecks {
     state_blake3: String,
 }
 
-/// Archive that is being written.
 pub struct ArchiveWriter {
     path: PathBuf,
     tar: tar::Builder<BufWriter<File>>,
@@ -38,10 +38,8 @@ pub struct ArchiveWriter {
 }
 
 impl ArchiveWriter {
-    /// Begins an archive in `file`, which is at `path`.
-    ///
-    /// # Errors
-    /// The file cannot be written.
+    /// Starts an archive in `file` by writing the index and the state. `path` is only for error
+    /// messages.
     pub fn create(file: File, path: &Path, export: &Export) -> Result<Self, MeshRestoreError> {
         let (tar, exported_at) =
             (tar::Builder::new(BufWriter::new(file)), export.index.exported_at);
@@ -56,10 +54,8 @@ impl ArchiveWriter {
         Ok(writer)
     }
 
-    /// Adds the release whose `tree` is staged. Each chunk is verified.
-    ///
-    /// # Errors
-    /// The release is damaged, or the file cannot be written.
+    /// Adds a release from its staged `tree`. Every chunk is verified, so a damaged release is an
+    /// error.
     pub fn add_release(&mut self, release: ReleaseId, tree: &Path) -> Result<(), MeshRestoreError> {
         let (mut header, name) = (self.header(), format!("releases/{release}.release"));
         let mut entry = self.tar.append_writer(&mut header, name).map_err(io_error(&self.path))?;
@@ -67,10 +63,7 @@ impl ArchiveWriter {
         entry.finish().map_err(io_error(&self.path))
     }
 
-    /// Ends the archive, and syncs it.
-    ///
-    /// # Errors
-    /// The file cannot be written.
+    /// Completes the archive and syncs it to disk.
     pub fn finish(self) -> Result<(), MeshRestoreError> {
         let synced = self
             .tar
@@ -93,19 +86,19 @@ impl ArchiveWriter {
 pub struct MeshArchive {
     /// Mesh that was exported.
     pub mesh: MeshId,
-    /// Name of that mesh.
     pub name: MeshName,
     /// Replicated state of that mesh.
     pub cluster: ClusterState,
-    /// File of each release that the archive has.
+    /// Path of each unpacked release file.
     pub releases: BTreeMap<ReleaseId, PathBuf>,
 }
 
 impl MeshArchive {
-    /// Reads an archive, and unpacks its releases into the empty directory `scratch`. No name in the archive becomes a path.
+    /// Reads an archive, and unpacks its releases into the empty directory `scratch`. Entry names
+    /// are untrusted, and are never used as paths.
     ///
     /// # Errors
-    /// The file is no archive, is damaged, or needs a newer baton.
+    /// The file is not an archive, is damaged, or needs a newer baton.
     pub fn open(path: &Path, scratch: &Path) -> Result<Self, MeshRestoreError> {
         let damaged = |reason: &str| unreadable(path)(reason);
         let mut tar =

@@ -1,4 +1,5 @@
-//! Place to which an archive is written: a file, also behind a link, or a pipe.
+//! Where `baton export` writes its archive: a file (possibly through a symlink), a pipe, or
+//! standard output.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _};
@@ -11,26 +12,22 @@ use tempfile::NamedTempFile;
 use baton_files::access;
 use baton_files::file::follow_links;
 
-/// Destination of one archive. The archive grows in a file of its own, so an export that fails has damaged nothing.
+/// The archive is written to a temporary file first, so a failed export damages nothing.
 pub struct ArchiveDestination {
     partial: NamedTempFile,
     target: Target,
 }
 
 enum Target {
-    /// File that the archive replaces in one step.
+    /// File that the archive replaces atomically.
     File(PathBuf),
     /// Pipe or device.
     Stream(File),
-    /// Standard output of this process.
     Stdout,
 }
 
 impl ArchiveDestination {
-    /// Opens the destination that a person has named. `-` is the standard output.
-    ///
-    /// # Errors
-    /// Nothing can be written there.
+    /// Opens the destination that the admin named. `-` means standard output.
     pub fn open(path: &Path) -> io::Result<Self> {
         let metadata = path.metadata().ok();
         let output = File::from(io::stdout().as_fd().try_clone_to_owned()?).metadata()?;
@@ -50,7 +47,8 @@ impl ArchiveDestination {
                 return Err(io::Error::other("it is a terminal. Name a file, or add a pipe"));
             }
             Target::File(file) => parent_directory(file).to_owned(),
-            // A tar file is written with jumps back, and /tmp may be in memory.
+            // Writing the tar file needs seeks, so it cannot go straight to a pipe. /tmp is avoided
+            // because it may be in memory.
             Target::Stream(_) | Target::Stdout => {
                 std::env::var_os("TMPDIR").map_or("/var/tmp".into(), PathBuf::from)
             }
@@ -59,23 +57,19 @@ impl ArchiveDestination {
         Ok(Self { partial, target })
     }
 
-    /// Returns the file into which the archive is written.
-    ///
-    /// # Errors
-    /// It cannot be opened.
+    /// Opens the temporary file into which the archive is written.
     pub fn open_temporary_file(&self) -> io::Result<File> {
         self.partial.reopen()
     }
 
-    /// Returns whether the archive goes to the standard output, which then must get nothing else.
+    /// Returns whether the archive goes to standard output. If so, nothing else may be printed
+    /// there.
     pub fn is_stdout(&self) -> bool {
         matches!(self.target, Target::Stdout)
     }
 
-    /// Delivers the whole archive. With `keeps_earlier`, the file that it replaces gets a second name, which is returned.
-    ///
-    /// # Errors
-    /// The disk fails, or the reader of a pipe has ended.
+    /// Moves or copies the finished archive to its destination. With `keeps_earlier`, a file that
+    /// it replaces is kept as `NAME.earlier` unless that exists, and the new path is returned.
     pub fn finish(self, keeps_earlier: bool) -> io::Result<Option<PathBuf>> {
         let file = match self.target {
             Target::File(file) => file,
@@ -89,7 +83,8 @@ impl ArchiveDestination {
         };
         let earlier = PathBuf::from(format!("{}.earlier", file.display()));
         if !keeps_earlier && earlier.exists() {
-            // The name must be free for this archive, if the next one lacks a release.
+            // Free the `.earlier` name, so that this archive can be kept under it if the next one
+            // is missing a release.
             let mut names = (1..u16::MAX)
                 .map(|number| PathBuf::from(format!("{}-{number}", earlier.display())));
             fs::rename(
@@ -99,7 +94,8 @@ impl ArchiveDestination {
         }
         let earlier = (keeps_earlier && file.exists() && !earlier.exists()).then_some(earlier);
         if let Some(earlier) = &earlier {
-            // A copy could be cut short by a full disk. Where there are no hard links, the archive moves.
+            // A full disk could truncate a copy, so use a hard link. Rename instead on file systems
+            // without hard links.
             fs::hard_link(&file, earlier).or_else(|_| fs::rename(&file, earlier))?;
         }
         self.partial.persist(&file)?;

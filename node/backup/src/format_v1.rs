@@ -1,7 +1,8 @@
-//! Migration of a data directory of the first format, that of commit 7cfe56c.
+//! Migrates a data directory from format 1, which commit 7cfe56c wrote.
 //!
-//! The founder turns its state into the start of a new log. Every other server keeps its key and its releases, and takes that log.
-//! The file `mesh` is replaced last, so that no daemon starts on a directory that is half done.
+//! One server, the founder, turns its state into the start of a new log. Every other server keeps
+//! its key and its releases, and replicates that log. The file `mesh` is replaced last, so that no
+//! daemon starts on a half-migrated directory.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,30 +32,30 @@ use baton_node::state_db::{self, STATE_FILE};
 use baton_service::shim::SOCKET_FILE;
 use baton_service::shim::message::write_frame;
 
-/// Directory in the data directory in which the old files stay.
+/// Subdirectory of the data directory that keeps the old files.
 const OLD_FILES_DIR: &str = "format-1";
 
-/// Time that a shim has to answer, beyond the time that its service has to stop.
+/// Time for a shim to respond, on top of its service's stop timeout.
 const SHIM_RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Result of a migration.
 pub struct MigrationSummary {
-    /// Name of the mesh.
     pub mesh: MeshName,
-    /// Whether this server begins the new log.
+    /// Whether this server starts the new log.
     pub is_founder: bool,
     /// Groups whose services were stopped. The daemon starts them again.
     pub stopped: Vec<String>,
-    /// Commands in the old log after its last saved state, which are not carried over.
+    /// Number of commands in the old log after its last saved state. They are not migrated.
     pub lost_commands: usize,
     /// Directory with the old files.
     pub old_files: PathBuf,
 }
 
-/// Converts a data directory. Returns `None` if it is not of the first format. Without `as_is`, refuses to lose commands.
+/// Migrates a data directory, or returns `None` if it is not in format 1. Refuses to lose commands
+/// unless `as_is` is set.
 ///
 /// # Errors
-/// A file is damaged, a daemon runs, or the disk fails. Everything is read before anything changes.
+/// A file is damaged, a daemon is running, or the disk fails. Everything is read before anything is
+/// changed.
 pub async fn migrate(
     dir: &Path,
     run_dir: &Path,
@@ -71,7 +72,7 @@ pub async fn migrate(
     let OldDatabase { state, mut writes, lost_commands } = read_old_database(dir, &old_files)?;
     let root = keys::load(dir, KeyFile::Root)?.filter(|root| MeshId(root.public()) == mesh);
     let node = keys::load(dir, KeyFile::Node)?.map(|key| NodeId(key.public()));
-    // Several servers may have the root key, and only one may begin the log.
+    // Several servers may have the root key, but only one may start the log.
     let voters = state.trusted_voters();
     let is_founder = node == voters.nodes.first().copied();
     if is_founder && root.is_none() {
@@ -114,7 +115,7 @@ pub async fn migrate(
         }
     };
     state_db::replace(&dir.join(STATE_FILE), writes)?;
-    // The store finds its releases when it is opened.
+    // Reopen the store, because it scans for releases only when it is opened.
     drop(store);
     let store = Store::open(dir)?;
     let mut stopped = Vec::new();
@@ -128,10 +129,9 @@ pub async fn migrate(
     Ok(Some(MigrationSummary { mesh: name, is_founder, stopped, lost_commands, old_files }))
 }
 
-/// Contents of the old database.
 struct OldDatabase {
     state: ClusterStateV1,
-    /// Journals and addresses, in the present format.
+    /// Journals and addresses, converted to the current format.
     writes: Vec<Write>,
     lost_commands: usize,
 }
@@ -168,7 +168,8 @@ fn read_old_database(dir: &Path, old_files: &Path) -> Result<OldDatabase, MeshRe
 
 type OldHeader = (PathBuf, Vec<u8>, SignedHeader);
 
-/// Returns the path, the bytes and the content of each file with a header that an earlier attempt has not converted.
+/// Returns the path, the raw bytes and the parsed header of each header file that is still in
+/// format 1.
 fn read_headers(dir: &Path) -> Result<Vec<OldHeader>, MeshRestoreError> {
     let mut headers = Vec::new();
     for path in store::header_files(dir)? {
@@ -182,7 +183,7 @@ fn read_headers(dir: &Path) -> Result<Vec<OldHeader>, MeshRestoreError> {
     Ok(headers)
 }
 
-/// Gives the founder's key for releases a credential, with which it also signs orders.
+/// Gives the founder's release key a credential, so that it can also sign operator commands.
 fn founder_signer(dir: &Path, root: &SecretKey) -> Result<Signer, MeshRestoreError> {
     if let Some(signer) = keys::load_signer(dir, MeshId(root.public()))? {
         return Ok(signer);
@@ -194,7 +195,7 @@ fn founder_signer(dir: &Path, root: &SecretKey) -> Result<Signer, MeshRestoreErr
     Ok(signer)
 }
 
-/// Returns how the service of a group is stopped.
+/// Returns the run settings of a group's current release, which say how to stop its service.
 fn run_settings(store: &Store, group: &str) -> ProcessSpec {
     let release = store.current(group).ok().flatten();
     let manifest = release.and_then(|release| store.manifest(release).ok());
@@ -202,9 +203,10 @@ fn run_settings(store: &Store, group: &str) -> ProcessSpec {
     run.unwrap_or_else(ProcessSpec::for_custom_unit)
 }
 
-/// Stops the service of an old shim, and the shim, with which the new daemon cannot talk. Returns whether there was one.
+/// Stops a format 1 shim and its service, because the new daemon cannot talk to that shim. Returns
+/// whether a shim was running.
 async fn stop_old_shim(dir: &Path, run: ProcessSpec) -> Result<bool, MeshRestoreError> {
-    // The numbers of the old requests.
+    // Request numbers in the old shim protocol.
     const STOP: u32 = 1;
     const QUIT: u32 = 5;
     let (socket, record) = (dir.join(SOCKET_FILE), dir.join("record"));

@@ -1,4 +1,5 @@
-//! New mesh from an archive, and servers of the old mesh that follow. Their services are not touched.
+//! Restores a mesh: founds a new mesh from an archive, and lets servers leave the old mesh to join
+//! it. Running services are not touched.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,12 +23,11 @@ use baton_host::keys::{self, MeshFile};
 use baton_host::store::{self, ReleaseFile, Store};
 use baton_node::state_db::{self, STATE_FILE};
 
-/// File in the founder's data directory with the id of the mesh that was imported.
+/// File in the founder's data directory that holds the id of the imported mesh.
 const PREDECESSOR_FILE: &str = "imported-from";
 
-/// Release in an archive, for the person who decides whether to trust it.
+/// Release in an archive, described for the admin who decides whether to trust it.
 pub struct ArchivedRelease {
-    /// Id of the release.
     pub id: ReleaseId,
     /// `SERVICE@VERSION`.
     pub name: String,
@@ -40,13 +40,14 @@ pub struct ArchivedRelease {
 }
 
 impl MeshArchive {
-    /// Returns the releases that can be signed anew, the oldest first.
+    /// Returns the releases that can be signed again for the new mesh, the oldest first.
     pub fn importable_releases(&self) -> Vec<ArchivedRelease> {
         let cluster = &self.cluster;
         let mut known: Vec<_> =
             cluster.releases().iter().filter(|(id, _)| self.releases.contains_key(id)).collect();
         known.sort_by_key(|(_, it)| it.registered_at);
-        // The name comes from the signed bytes, like the id, so that a changed archive cannot give it to other files.
+        // Like the id, the name comes from the signed header, so a tampered archive cannot attach
+        // the name to other files.
         let describe = |(id, known): (&ReleaseId, &RegisteredRelease)| {
             let header = known
                 .signed
@@ -75,10 +76,7 @@ impl MeshArchive {
         known.into_iter().filter_map(describe).collect()
     }
 
-    /// Stages the `confirmed` releases, and verifies each chunk. Nothing else changes.
-    ///
-    /// # Errors
-    /// A release is damaged, or the disk fails.
+    /// Stages the `confirmed` releases in the store, verifying each chunk. Changes nothing else.
     pub fn stage(
         &self,
         store: &Store,
@@ -94,10 +92,8 @@ impl MeshArchive {
         Ok(())
     }
 
-    /// Signs the `confirmed` releases anew, and writes the state that the new mesh begins with.
-    ///
-    /// # Errors
-    /// The disk fails.
+    /// Signs the `confirmed` releases again with the new mesh's key, and writes the new mesh's
+    /// initial state.
     pub fn prepare_new_mesh(
         &self,
         store: &Store,
@@ -116,16 +112,16 @@ impl MeshArchive {
     }
 }
 
-/// Returns the mesh from whose archive the mesh of this founder was made.
+/// On the founder of a restored mesh, returns the id of the mesh whose archive it imported.
 pub fn predecessor(data_dir: &Path) -> Option<MeshId> {
     std::fs::read_to_string(data_dir.join(PREDECESSOR_FILE)).ok()?.trim().parse().ok()
 }
 
-/// Takes a server out of the mesh `old`, so that it can found or join its successor. Returns the directory that has its old keys and
-/// state, if it had any.
+/// Takes this server out of the mesh `old`, so that it can found or join the restored mesh. Returns
+/// the directory to which its old keys and state were moved, if it had any.
 ///
-/// The node gets a new key, too: whoever has stolen the root key may have the key of that server. Only the journals go on, which say
-/// what runs in which slot.
+/// The node gets a new key too, because whoever stole the root key may also have this server's key.
+/// Only the journals are kept: they record what runs in which slot.
 ///
 /// # Errors
 /// The server is in another mesh, or the disk fails.
@@ -156,7 +152,8 @@ pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, MeshRestoreE
         PREDECESSOR_FILE,
         STATE_FILE,
     ];
-    // A server that has left this mesh before, and came back from a backup, keeps both sets of files.
+    // The server has left this mesh before, and was then restored from a backup. Keep both sets of
+    // old files.
     if aside.join("mesh").exists() {
         let earlier = aside.with_extension(clock::wall().0.to_string());
         std::fs::rename(&aside, earlier).map_err(io_error(&aside))?;
@@ -172,7 +169,7 @@ pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, MeshRestoreE
     }
     set_aside(dir, &files, &aside)?;
     state_db::replace(&dir.join(STATE_FILE), journals)?;
-    // Until this step, no daemon starts here.
+    // `mesh` moves last: no daemon starts here until it has.
     set_aside(dir, &["mesh"], &aside)?;
     Ok(Some(aside))
 }

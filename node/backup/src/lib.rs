@@ -1,10 +1,13 @@
-//! Data directories whose log is replaced by a new one, while their releases stay.
+//! Backup, restore and migration of a mesh. Restore and migration both replace the replicated log
+//! in a data directory, and keep its releases.
 //!
-//! * [`archive`]: the file that `baton export` writes; [`import`]: a new mesh from it, and servers that follow
-//! * [`format_v1`]: the migration of a directory of the first format
+//! - [`archive`]: the file that `baton export` writes to a [`destination`].
+//! - [`import`]: founds a new mesh from an archive, and moves the old mesh's servers over.
+//! - [`format_v1`]: migrates a data directory from format 1.
 //!
-//! In both cases the founder gets a state to begin with, and the old files stay in a directory of their own. No daemon may run
-//! meanwhile, which the lock of the store makes sure of. Each step can be repeated after a crash.
+//! The founder, which is the server that starts the new log, gets an initial state. The old files
+//! are moved to a separate directory. The store's lock ensures that no daemon runs meanwhile. Every
+//! step can be repeated after a crash.
 
 pub mod archive;
 pub mod destination;
@@ -26,8 +29,9 @@ fn write_initial_state(data_dir: &Path, state: &ClusterState) -> Result<(), Mesh
     Ok(store::write_atomically(&data_dir.join(INHERITED_STATE_FILE), &codec::encode(state))?)
 }
 
-/// Moves files of the data directory into the private directory `to`, durably. A file that is there already is not replaced: the
-/// one in the data directory is then a new one, from an attempt that was interrupted.
+/// Durably moves files from the data directory into the private directory `to`. Never overwrites a
+/// file in `to`: if one exists, an interrupted attempt has already moved the original, and the file
+/// in the data directory is new.
 fn set_aside(data_dir: &Path, names: &[&str], to: &Path) -> Result<(), MeshRestoreError> {
     create_private_directory(to)?;
     for (from, to) in names.iter().map(|name| (data_dir.join(name), to.join(name))) {

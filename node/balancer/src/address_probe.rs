@@ -1,4 +1,5 @@
-//! Tries at the addresses of a server that has several. `protocol` chooses among them.
+//! Probes the addresses of a server that announces several, to find the one that the balancer
+//! should use. The rule that chooses among the results is in `baton_rollout`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -17,24 +18,24 @@ use super::haproxy_config::handover::server_list_from_view;
 use baton_api::view::{BalancerView, NodeView};
 use baton_host::connection::identify_node;
 
-/// Time in which a port accepts a connection, with one retransmission.
+/// Leaves time for one retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Servers that are tried at once.
 const CONCURRENT_PROBES_MAX: usize = 32;
 
-/// Server as a node knows it.
+/// Server whose addresses are probed.
 pub struct ProbeTarget<'a> {
-    /// Key that it must prove.
+    /// Identity that the daemon at an address must prove.
     pub node: NodeId,
     /// Addresses of its daemon, as `host:port`.
     pub announced: Vec<&'a str>,
-    /// Ports that are needed there.
+    /// Ports that the balancer needs to reach.
     pub ports: Ports,
 }
 
 impl ProbeTarget<'_> {
-    /// Returns the place of the announced address at which this machine is to reach the server.
+    /// Returns the index in `announced` of the address that this machine should use. `current` is
+    /// the index of the address in use.
     pub async fn choose_address(
         &self,
         current: Option<usize>,
@@ -49,7 +50,7 @@ impl ProbeTarget<'_> {
         let is_preferred = |ip: &IpAddr| {
             preference == AddressPreference::KeepCurrent || first_private.is_none_or(|it| it == *ip)
         };
-        // The usual case costs no proof.
+        // Usually the address in use works, and no identity check is needed.
         let stays = match in_use.filter(is_preferred) {
             _ if self.announced.len() < 2 => true,
             Some(ip) => {
@@ -64,7 +65,7 @@ impl ProbeTarget<'_> {
             return current.unwrap_or(0);
         }
         let probes = join_all(self.announced.iter().map(|address| async move {
-            // A private address may belong to another machine here.
+            // On this network, a private address may belong to another machine.
             let (_, at) = identify_node(address).await.filter(|(node, _)| *node == self.node)?;
             Some(self.probe(at.ip().to_canonical()).await)
         }));
@@ -96,7 +97,8 @@ fn ip_of(address: &str) -> Option<IpAddr> {
     address.parse::<SocketAddr>().ok().map(|it| it.ip())
 }
 
-/// Gives each server of a view the address at which this machine reaches it. `is_in_use` says whether the balancer has a host already.
+/// Sets the host of each server in `view` to an address that this machine can reach.
+/// `is_in_use(name, host)` says whether the balancer already uses that host.
 pub(crate) async fn choose_addresses(
     view: &mut BalancerView,
     nodes: &[NodeView],
@@ -129,7 +131,8 @@ pub(crate) async fn choose_addresses(
     }
 }
 
-/// Returns whether the balancer beside this node has a server at a host, by the view that the node has given.
+/// Returns a predicate for whether the local balancer already has the server `name` at `host`,
+/// according to `view`.
 pub(crate) fn hosts_in_use(view: &BalancerView) -> impl Fn(&str, &str) -> bool + use<> {
     let servers = if view.read_here { view.servers.clone() } else { Vec::new() };
     move |name, host| {

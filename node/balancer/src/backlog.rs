@@ -1,4 +1,7 @@
-//! Requests that wait, from a number that only tells how many are open at the moment.
+//! Estimates how many requests hang, from samples of the number of open requests.
+//!
+//! The *floor* is the lowest recent sample. Hanging requests raise the floor, while short bursts
+//! and a steady number of long streams do not.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -6,10 +9,10 @@ use std::time::{Duration, Instant};
 /// Time for which a request must be open to count.
 const FLOOR_WINDOW: Duration = Duration::from_secs(3);
 
-/// Growth of the number below which the open requests of one server do not fall.
+/// Tracks the floor of one server's open requests.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    /// Latest numbers, and one that is older than [`FLOOR_WINDOW`].
+    /// Samples within [`FLOOR_WINDOW`], and the newest one before that.
     samples: VecDeque<(Instant, u64)>,
     floor: Option<u64>,
     /// Sum of all rises of the floor.
@@ -17,7 +20,6 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Takes the present number of open requests.
     pub(crate) fn observe(&mut self, now: Instant, open: u64) {
         self.samples.push_back((now, open));
         while self.samples.get(1).is_some_and(|(at, _)| now.duration_since(*at) >= FLOOR_WINDOW) {

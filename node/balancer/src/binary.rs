@@ -1,4 +1,4 @@
-//! Programs of the balancers on this machine.
+//! Locates the installed `haproxy` and other binaries.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,8 @@
-//! Connections of this machine, and those among them whose request has no answer yet. Only the kernel knows that before the request
-//! ends: it tells when each connection has last sent and received data (sock_diag(7)).
+//! Counts this machine's TCP connections by peer, and the *stalled* ones: those that have sent a
+//! request and are still waiting for the response.
+//!
+//! Before a request ends, only the kernel knows this. It reports when each connection last sent and
+//! received data (sock_diag(7)).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,7 +11,7 @@ use std::sync::Once;
 
 use baton_host::tcp_table;
 
-/// Milliseconds without an answer from which a request is stalled.
+/// Milliseconds without a response after which a request counts as stalled.
 const STALL_THRESHOLD_MS: u32 = 3_000;
 
 /// Bytes of `nlmsghdr` and of `inet_diag_msg`, after which the attributes follow.
@@ -21,11 +24,11 @@ const INET_DIAG_INFO: u16 = 2;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 
-/// Numbers of connections, by the address of their other end.
+/// Numbers of connections, by peer address.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionCounts {
     pub(crate) open: BTreeMap<SocketAddr, u64>,
-    /// Missing if the kernel does not tell.
+    /// `None` if the kernel does not report this.
     pub(crate) stalled: Option<BTreeMap<SocketAddr, u32>>,
 }
 
@@ -70,7 +73,7 @@ fn peer(socket: &[u8]) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, u16::from_be_bytes(field(socket, 6)?)))
 }
 
-/// Returns the milliseconds since a connection has last sent, if nothing has come back since.
+/// Returns the milliseconds since a connection last sent data, if it has received nothing since.
 fn waiting_ms(socket: &[u8]) -> Option<u32> {
     let mut attributes = socket.get(SOCKET_BYTES..)?;
     while u16::from_ne_bytes(field(attributes, 2)?) != INET_DIAG_INFO {

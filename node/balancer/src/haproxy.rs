@@ -1,7 +1,7 @@
-//! Reader of the HAProxy beside this node. Decides nothing.
+//! Reads the state of the local HAProxy from its stats socket (management guide, section 9.3). It
+//! makes no decisions.
 //!
-//! HAProxy reports its state on its stats socket (management guide, section 9.3, "show stat"). A connection
-//! takes one command, so each reading opens its own.
+//! The socket takes one command per connection, so each command opens a new one.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;
@@ -29,17 +29,16 @@ use super::haproxy_stats::{self, ConfiguredWeights};
 use super::site_frontend::{self, FrontendLookup};
 use super::state_file::{self, StateFile};
 
-/// Timeout of one reading. HAProxy answers within milliseconds.
+/// HAProxy normally responds within milliseconds.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pause between two readings of the sites.
 const SITE_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Bytes of an answer that are read: some 600 for each server, for the largest accepted number of servers.
+/// Allows about 600 bytes per server, for the largest accepted number of servers.
 const RESPONSE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Requests the statistics of all backends and servers (6) of all proxies (-1). HAProxy would take the name of a backend
-/// for that of a frontend with the same name.
+/// Requests the statistics of the backends and servers (6) of all proxies (-1). It does not filter
+/// by name, because HAProxy would pick a frontend that has the same name as the backend.
 const SHOW_STAT: &str = "show stat -1 6 -1\n";
 
 /// Requests the configured weights, which are not in the statistics, and other data.
@@ -48,22 +47,22 @@ const SHOW_SERVERS_STATE: &str = "show servers state\n";
 /// Requests facts about the process, among them its id.
 const SHOW_INFO: &str = "show info\n";
 
-/// Stats socket of one HAProxy, and the backend that holds the servers of each group. Further ones follow it, each after a `+`.
+/// Client for the stats socket of one HAProxy.
 #[derive(Clone, Debug)]
 pub struct HaProxy {
-    /// Stats socket of HAProxy.
     pub socket: PathBuf,
-    /// Backends of each group.
+    /// Backends of each group, joined by `+`. The first is the main backend; the others are drained
+    /// with it.
     pub backends: BTreeMap<GroupName, String>,
 }
 
-/// Answers of HAProxy to [`SHOW_STAT`] and [`SHOW_SERVERS_STATE`].
+/// Responses to [`SHOW_STAT`] and [`SHOW_SERVERS_STATE`].
 pub(super) struct StatsResponses {
     pub(super) statistics: String,
     pub(super) states: String,
 }
 
-/// HAProxy as a [`LocalBalancer`]. It asks the agents for the weights by itself.
+/// HAProxy as a [`LocalBalancer`]. HAProxy queries the agents for the weights itself.
 pub struct HaProxyReader {
     haproxy: HaProxy,
     state_files: Vec<StateFile>,
@@ -75,7 +74,6 @@ pub struct HaProxyReader {
 }
 
 impl HaProxyReader {
-    /// Returns a reader that has not looked yet.
     pub fn new(haproxy: HaProxy, data_dir: &Path) -> Self {
         let file = |group| StateFile::new(state_file::path(&haproxy.socket, group));
         Self {
@@ -89,7 +87,7 @@ impl HaProxyReader {
         }
     }
 
-    /// Reads the sites from HAProxy's file, because its socket does not tell them.
+    /// Reads the sites from HAProxy's configuration file, because the socket does not report them.
     fn refresh_sites(&mut self) {
         if Instant::now() < self.next_site_refresh {
             return;
@@ -144,7 +142,8 @@ impl LocalBalancer for HaProxyReader {
                 }
             }
             let managed = ManagedUpstream::load(data_dir, group).ok().flatten();
-            // The file comes first: once the leader knows of a drain, a restart of HAProxy must not undo it.
+            // Write the state file before reporting: once the leader knows of a drain, a restart of
+            // HAProxy must not undo it.
             match (&responses, &status) {
                 (Ok(responses), BalancerStatus::Seen(servers)) => {
                     let ports = managed
@@ -177,7 +176,8 @@ impl LocalBalancer for HaProxyReader {
 }
 
 impl HaProxy {
-    /// Adds the requests that old processes still have on the servers that get no new ones.
+    /// Adds to each drained server the requests that old HAProxy processes (from before a reload)
+    /// still have open there.
     async fn add_old_process_requests(
         &self,
         old: &mut OldConnectionCounter,
@@ -197,22 +197,23 @@ impl HaProxy {
             })
             .collect();
         let drained_addresses: HashSet<_> = drained.iter().map(|(address, _)| *address).collect();
-        // Asked after the statistics: a reload in between then counts requests twice, instead of not at all.
+        // Count after reading the statistics: a reload in between then counts requests twice,
+        // instead of missing them.
         let counts = old.count(self.pid().await?, drained_addresses).await;
         for (address, server) in &mut drained {
-            // Until the count is there, a drain must go on waiting.
+            // Until the count is available, assume one request, so that a drain keeps waiting.
             let count = counts.as_ref().map_or(1, |counts| *counts.get(address).unwrap_or(&0));
             server.sessions = server.sessions.saturating_add(count);
         }
         Ok(())
     }
 
-    /// Returns the id of the process that answers.
+    /// Returns the id of the process that responds on the socket.
     pub(super) async fn pid(&self) -> Result<u32, String> {
         self.info_field("Pid: ").await
     }
 
-    /// Returns the number after `label` in what the answering process says of itself.
+    /// Returns the number after `label` in the response to [`SHOW_INFO`].
     pub(super) async fn info_field(&self, label: &str) -> Result<u32, String> {
         let info = self.query(SHOW_INFO).await?;
         let number = info.lines().find_map(|line| line.strip_prefix(label)?.parse().ok());
@@ -230,7 +231,7 @@ impl HaProxy {
         Ok(StatsResponses { statistics, states: self.query(SHOW_SERVERS_STATE).await? })
     }
 
-    /// Returns the answer to a command, or says why there is none.
+    /// Sends a command, with a timeout.
     async fn query(&self, command: &str) -> Result<String, String> {
         let socket = self.socket.display();
         match timeout(COMMAND_TIMEOUT, self.send_command(command)).await {
@@ -248,12 +249,13 @@ impl HaProxy {
     }
 }
 
-/// Returns the main one of a group's backends.
+/// Returns the first name of a `+`-separated list of backends.
 pub fn main_backend(backends: &str) -> &str {
     backends.split('+').next().unwrap_or(backends)
 }
 
-/// Picks the servers of a group's backend. One that drains is in use for as long as a further backend sends to it.
+/// Returns the servers of a group's main backend. A draining server counts as in use while an extra
+/// backend still sends to it.
 fn backend_status(
     backends: &str,
     responses: &Result<StatsResponses, String>,
@@ -262,7 +264,7 @@ fn backend_status(
         let weights = haproxy_stats::weights(&responses.states, main_backend(backends));
         let mut servers =
             haproxy_stats::parse_backend(&responses.statistics, main_backend(backends), &weights)?;
-        // A further backend that a person has removed sends nothing.
+        // An admin may have removed an extra backend, which then sends nothing.
         let extra = backends.split('+').skip(1).filter_map(|backend| {
             haproxy_stats::parse_backend(&responses.statistics, backend, &weights).ok()
         });

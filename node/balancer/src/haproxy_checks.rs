@@ -1,4 +1,5 @@
-//! Results of HAProxy's checks of all its servers, for the command that changes its configuration.
+//! Snapshot of HAProxy's health check results. baton compares snapshots to verify a change of the
+//! configuration.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,18 +13,15 @@ use super::{HaProxy, haproxy_stats};
 /// State of a running HAProxy.
 #[derive(Clone, Debug)]
 pub struct HealthSnapshot {
-    /// Id of the process that has answered. A reload changes it.
+    /// Id of the HAProxy process that responded. A reload changes it.
     pub pid: u32,
     /// Servers of all backends.
     pub servers: Vec<CheckedServer>,
 }
 
-/// Server in a backend.
 #[derive(Clone, Debug)]
 pub struct CheckedServer {
-    /// Name of the backend.
     pub backend: String,
-    /// Name of the server.
     pub name: ServerName,
     /// Address to which HAProxy sends, if it knows one.
     pub address: Option<SocketAddr>,
@@ -31,7 +29,7 @@ pub struct CheckedServer {
     pub status: BackendServer,
 }
 
-/// Returns a time by which the HAProxy at a stats socket had read its files.
+/// Returns a time by which the HAProxy at `socket` had finished reading its configuration.
 pub(super) async fn config_loaded_by(socket: &Path) -> Result<SystemTime, String> {
     let haproxy = HaProxy { socket: socket.to_owned(), backends: [].into() };
     let seconds = haproxy.info_field("Uptime_sec: ").await?;
@@ -40,13 +38,9 @@ pub(super) async fn config_loaded_by(socket: &Path) -> Result<SystemTime, String
 }
 
 impl HealthSnapshot {
-    /// Asks HAProxy at a stats socket.
-    ///
-    /// # Errors
-    /// HAProxy does not answer, for the returned reason.
     pub async fn read(socket: &Path) -> Result<Self, String> {
         let haproxy = HaProxy { socket: socket.to_owned(), backends: [].into() };
-        // If the same process answers before and after, the statistics are its own.
+        // If the pid is the same before and after, the statistics come from that process.
         let process = haproxy.pid().await?;
         let responses = haproxy.read().await?;
         if haproxy.pid().await? != process {

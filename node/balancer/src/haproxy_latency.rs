@@ -1,5 +1,7 @@
-//! Requests of one of HAProxy's servers that wait, and the times of its answers. HAProxy tells only the number of the requests that it
-//! has sent, and a sliding mean of the times.
+//! Derives the response times and the hanging requests of one HAProxy server.
+//!
+//! HAProxy reports only the number of requests sent and a moving average of the response times. The
+//! change of that average between two polls gives the times of the new responses.
 
 use std::time::Instant;
 
@@ -7,31 +9,32 @@ use baton_rollout::agent::request_counts::{Details, RequestCount};
 
 use crate::backlog::Backlog;
 
-/// Answers over which HAProxy's mean slides.
+/// Number of responses in HAProxy's moving average.
 const WINDOW: u64 = 512;
 
-/// Figures of a server beyond its count of answers.
+/// Statistics of a server besides its response counts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LatencySample {
     /// Requests that were sent, each counted once.
     pub(crate) sent: u64,
-    /// Mean of the latest times until an answer began, in milliseconds.
+    /// Moving average of the time until a response starts, in milliseconds.
     pub(crate) mean: u64,
 }
 
-/// Facts that follow from the readings of one server.
+/// State that one server carries from poll to poll.
 #[derive(Debug, Default)]
 pub(crate) struct LatencyTracker {
-    /// Count and mean at the last reading.
+    /// Count and mean at the last poll.
     last: Option<(RequestCount, u64)>,
-    /// Milliseconds that the rounding of the mean has taken away too much.
+    /// Milliseconds that the rounded mean has lost. They are subtracted from the next responses.
     rounding_carry: u64,
     backlog: Backlog,
     times: RequestCount,
 }
 
 impl LatencyTracker {
-    /// Takes a reading, and returns its count with all details. The answers since the last reading all get the same time.
+    /// Records a poll, and returns `count` with response times and hanging requests added. All
+    /// responses since the last poll get the same time.
     pub(crate) fn observe(
         &mut self,
         now: Instant,
@@ -43,7 +46,7 @@ impl LatencyTracker {
             .and_then(|(last, mean)| Some((last.total(), mean, count.checked_sub(last)?)))
         {
             Some((before, mean, new)) if new.total() > 0 => {
-                // Beyond the window, each answer pushes a mean out of the sum.
+                // Once the window is full, each response pushes one mean out of the sum.
                 let pushed = count.total().saturating_sub(before.max(WINDOW));
                 let sum = sample.mean * count.total().min(WINDOW)
                     + pushed.saturating_mul(sample.mean + mean) / 2;
@@ -54,7 +57,7 @@ impl LatencyTracker {
                 self.last = Some((count, sample.mean));
             }
             Some(_) => {}
-            // HAProxy has begun to count anew.
+            // HAProxy has reset its counters.
             None => *self = Self { last: Some((count, sample.mean)), ..Self::default() },
         }
         self.backlog.observe(now, sample.sent.saturating_sub(count.total()));

@@ -1,7 +1,8 @@
-//! Processes of HAProxy on this machine.
+//! Finds HAProxy's processes, and counts the connections of the old ones.
 //!
-//! After a reload, the old process finishes its requests, and the stats socket shows only the new one. So the requests of old
-//! processes are counted by their connections, or a drain would not wait for them.
+//! After a reload, the old process finishes its requests, but the stats socket shows only the new
+//! process. A drain would not wait for those requests, so baton counts them from the old process's
+//! TCP connections.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
@@ -13,7 +14,7 @@ use tokio::time::timeout;
 use baton_host::processes::{self, sockets, status};
 use baton_host::tcp_table;
 
-/// Returns the ids of all processes of HAProxy, also of those in containers.
+/// Returns the ids of all HAProxy processes, including those in containers.
 pub fn pids() -> Vec<u32> {
     processes::all().into_iter().filter(|id| is_haproxy(*id)).collect()
 }
@@ -22,24 +23,28 @@ fn is_haproxy(process: u32) -> bool {
     processes::name(process).is_some_and(|it| it.starts_with("haproxy"))
 }
 
-/// Time for which a reading of HAProxy waits for a count. The kernel can take seconds to list the sockets of a busy machine.
+/// How long one poll waits for a count. The kernel can take seconds to list the sockets of a busy
+/// machine.
 const COUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Counts = BTreeMap<SocketAddr, u32>;
 
-/// Count of the old processes' connections, which may outlast the reading that has begun it.
+/// Counts the old processes' connections in a background task, which may outlive the poll that
+/// started it.
 #[derive(Default)]
 pub(super) struct OldConnectionCounter {
     idle: OldProcesses,
-    /// Count under way, with the answering process and the servers for which it was begun.
+    /// Count in progress, with the query that started it.
     running: Option<(CountQuery, JoinHandle<(Counts, OldProcesses)>)>,
 }
 
+/// Id of the current HAProxy process, and the servers whose connections are counted.
 type CountQuery = (u32, HashSet<SocketAddr>);
 
 impl OldConnectionCounter {
-    /// Returns how many connections the old processes have to each of these servers; `None` if that is not known yet. An old process
-    /// takes no new requests, so a count that began earlier is not too low.
+    /// Returns how many connections the old processes have to each of `servers`; `None` if the
+    /// count has not finished. An old process accepts no new requests, so a count that started
+    /// earlier is never too low.
     pub(super) async fn count(
         &mut self,
         current_pid: u32,
@@ -61,10 +66,11 @@ impl OldConnectionCounter {
     }
 }
 
-/// Processes of HAProxy beside the one that answers at the stats socket.
+/// HAProxy processes other than the one that serves the stats socket.
 #[derive(Debug, Default)]
 struct OldProcesses {
-    /// Id of the process that has answered last. Only a reload changes it, and makes a process old.
+    /// Id of the process that last served the stats socket. Only a reload changes it, and so
+    /// creates an old process.
     current_pid: Option<u32>,
     others: Vec<u32>,
 }
@@ -77,10 +83,11 @@ impl OldProcesses {
         servers: &HashSet<SocketAddr>,
     ) -> BTreeMap<SocketAddr, u32> {
         if self.current_pid.replace(current_pid) != Some(current_pid) {
-            // In a container, a process knows itself by another id.
+            // In a container, a process reports the id from its own namespace.
             let is_current = |id: &u32| *status(*id, "NSpid").last().unwrap_or(id) == current_pid;
             let (current, others): (Vec<_>, Vec<_>) = pids().into_iter().partition(is_current);
-            // The master process has no requests. Without it, nothing is read between reloads.
+            // The master process has no requests. Skipping it means that nothing is read between
+            // reloads.
             let masters: Vec<_> = current.iter().flat_map(|id| status(*id, "PPid")).collect();
             self.others = others.into_iter().filter(|id| !masters.contains(id)).collect();
         }
@@ -88,9 +95,10 @@ impl OldProcesses {
         let mut counts = BTreeMap::new();
         for process in self.others.iter().filter(|_| !servers.is_empty()) {
             let inodes = sockets(*process);
-            // A process that has ended meanwhile has no connections.
+            // A process that has exited meanwhile has no connections.
             let all = tcp_table::connections(*process).unwrap_or_default().into_iter();
-            // Without the right to see the owner, each connection to the server counts. A drain then takes longer at worst.
+            // Without permission to see a socket's owner, count every connection to the server. At
+            // worst, a drain takes longer.
             let all = all.filter(|connection| {
                 inodes.as_ref().is_none_or(|inodes| inodes.contains(&connection.inode))
             });

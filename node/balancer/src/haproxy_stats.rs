@@ -1,4 +1,5 @@
-//! Parser of HAProxy's statistics in CSV (management guide, section 9.1).
+//! Parses HAProxy's responses to `show stat` (CSV; management guide, section 9.1) and to
+//! `show servers state`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -35,8 +36,8 @@ struct Columns {
     failed: [Option<usize>; 3],
 }
 
-/// Splits a line into its fields. Text from other sources, such as the last answer to a check, is quoted and
-/// may hold commas. A quote in it is doubled.
+/// Splits a line into its fields. Text from other sources, such as the last response to a check, is
+/// quoted and may contain commas. A quote inside it is doubled.
 fn fields(line: &str) -> impl Iterator<Item = &str> {
     let mut quoted = false;
     line.split(move |c| {
@@ -63,12 +64,13 @@ impl Columns {
             address: column("addr"),
             algorithm: column("algo")?,
             served: ["hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx"].map(column),
-            // HAProxy's own answers 502, 503 and 504 are not among a server's 5xx, but among its errors.
+            // HAProxy counts the 502, 503 and 504 responses that it generates itself among a
+            // server's errors, and not among its 5xx.
             failed: ["hrsp_5xx", "econ", "eresp"].map(column),
         })
     }
 
-    /// Parses one line; `None` if it is incomplete or the name cannot be a node's.
+    /// Parses one line; `None` if it is incomplete, or its server name is not a valid node name.
     fn parse_server(
         &self,
         line: &str,
@@ -131,8 +133,8 @@ impl Columns {
     }
 }
 
-/// Returns the effect of a server's present weight. Only `roundrobin` follows the weights whatever the load is. A socket
-/// of `level user` does not name the algorithm.
+/// Returns how a server's current weight affects its traffic. Only `roundrobin` follows the weights
+/// regardless of the load. A socket with `level user` does not report the algorithm.
 fn weighting(algorithm: &str, configured: Option<u32>, weight: u32) -> Weighting {
     match (algorithm, configured.unwrap_or_default()) {
         ("roundrobin", 100) => Weighting::Exact(Weight(u8::try_from(weight).unwrap_or(u8::MAX))),
@@ -141,8 +143,9 @@ fn weighting(algorithm: &str, configured: Option<u32>, weight: u32) -> Weighting
     }
 }
 
-/// Returns the state of HAProxy's last connection to the agent. It is empty without an `agent-check`. `L4TOUT`,
-/// `L4CON` and `SOCKERR` mean a failure (management guide, section 9.1, "check_status").
+/// Returns the state of HAProxy's last connection to the agent. It is empty without an
+/// `agent-check`. `L4TOUT`, `L4CON` and `SOCKERR` mean a failure (management guide, section 9.1,
+/// "check_status").
 fn agent_link(status: &str) -> AgentCheckState {
     match status.trim_start_matches("* ") {
         "" => AgentCheckState::Missing,
@@ -151,7 +154,8 @@ fn agent_link(status: &str) -> AgentCheckState {
     }
 }
 
-/// Returns whether this status of a health check is a failure. It is empty without a check, and `INI` before the first.
+/// Returns whether this status of a health check is a failure. It is empty without a check, and
+/// `INI` before the first.
 fn has_failed(status: &str) -> bool {
     !matches!(
         status.trim_start_matches("* "),
@@ -159,8 +163,9 @@ fn has_failed(status: &str) -> bool {
     )
 }
 
-/// Returns whether HAProxy sends to a server of this status. `UP` counts even when checks begin to fail (`UP
-/// 1/3`). `DOWN`, `NOLB`, `DRAIN`, `MAINT` and unknown ones do not, whatever follows them.
+/// Returns whether HAProxy sends to a server with this status. `UP` counts even while checks are
+/// starting to fail (`UP 1/3`). `DOWN`, `NOLB`, `DRAIN`, `MAINT` and unknown statuses do not,
+/// whatever follows them.
 fn is_up(status: &str) -> bool {
     status == "no check" || status == "UP" || status.starts_with("UP ")
 }
@@ -174,7 +179,8 @@ fn truncate(mut state: String) -> String {
     state
 }
 
-/// Returns the servers of a backend from an answer to `show stat`. The error quotes other answers.
+/// Returns the servers of a backend from a response to `show stat`. If the response is not a table,
+/// the error quotes it.
 pub(super) fn parse_backend(
     response: &str,
     backend: &str,
@@ -195,7 +201,8 @@ pub(super) fn parse_backend(
     let server = |line| {
         let (name, mut server) =
             columns.parse_server(line, algorithm.unwrap_or_default(), configured)?;
-        // A socket of `level user` hides the algorithm and the cookies. A needless `down` at the end of a drain does no harm.
+        // A socket with `level user` hides the algorithm and the cookies, so assume sticky
+        // sessions. A needless `down` at the end of a drain does no harm.
         server.sticky |= algorithm == Some("")
             && ["UP", "DRAIN", "NOLB"].iter().any(|it| server.state.starts_with(it));
         Some((name, server))
@@ -207,7 +214,8 @@ pub(super) fn parse_backend(
     Ok(servers)
 }
 
-/// Returns the backend, name and state of every server in an answer to `show stat` whose name could be a node's.
+/// Returns the backend, name and state of each server in a response to `show stat`. Skips names
+/// that are not valid node names.
 pub(super) fn parse_all_servers(
     response: &str,
 ) -> Result<impl Iterator<Item = (String, ServerName, BackendServer)>, String> {
@@ -218,7 +226,7 @@ pub(super) fn parse_all_servers(
     }))
 }
 
-/// Returns the figures of each server of a backend from an answer to `show stat`.
+/// Returns a sample for each server of a backend, from a response to `show stat`.
 pub(super) fn latency_samples(
     response: &str,
     backend: &str,
@@ -241,7 +249,8 @@ pub(super) fn latency_samples(
     backend_lines.filter_map(parse_sample).collect_map()
 }
 
-/// Splits an answer to `show stat` into its head and its other lines. The error quotes other answers.
+/// Splits a response to `show stat` into its header and its rows. If the response is not a table,
+/// the error quotes it.
 fn split_table(response: &str) -> Result<(Columns, &str), String> {
     let (header, lines) = response.split_once('\n').unwrap_or((response, ""));
     let columns = header.strip_prefix("# ").and_then(Columns::from_header);
@@ -251,7 +260,8 @@ fn split_table(response: &str) -> Result<(Columns, &str), String> {
     ))
 }
 
-/// Returns the configured weight of each server of a backend from an answer to `show servers state`.
+/// Returns the configured weight of each server of a backend, from a response to
+/// `show servers state`.
 pub(super) fn weights(response: &str, backend: &str) -> ConfiguredWeights {
     let backend_lines = state_rows(response, ["be_name", "srv_name", "srv_iweight"])
         .filter(|[it, ..]| *it == backend);
@@ -260,7 +270,7 @@ pub(super) fn weights(response: &str, backend: &str) -> ConfiguredWeights {
         .collect_map()
 }
 
-/// Returns the address of each server, by its backend and name, from an answer to `show servers state`.
+/// Returns the address of each server by backend and name, from a response to `show servers state`.
 pub(super) fn addresses(response: &str) -> BTreeMap<(String, ServerName), SocketAddr> {
     let address = |[backend, name, ip, port]: [&str; 4]| {
         let address = SocketAddr::new(ip.parse().ok()?, port.parse().ok()?);
@@ -271,7 +281,8 @@ pub(super) fn addresses(response: &str) -> BTreeMap<(String, ServerName), Socket
         .collect_map()
 }
 
-/// Returns these columns of each complete line in an answer to `show servers state` (management guide, section 9.3).
+/// Returns these columns of each complete row in a response to `show servers state` (management
+/// guide, section 9.3).
 fn state_rows<'a, const N: usize>(
     response: &'a str,
     columns: [&str; N],

@@ -1,8 +1,13 @@
-//! Load balancers beside this node.
+//! Integration with the load balancer (HAProxy or nginx) that runs on the same machine as this
+//! node.
 //!
-//! * `haproxy`, `stats`, `pace`, `checks`, `processes`, `state_file`: reading HAProxy; `configuration`: changing its file
-//! * `nginx`: steering and reading nginx; `reach`: the address that a balancer gets for a server; `entrance`: the one at which users come in
-//! * `domains`: the sites that baton writes itself, and their certificates; `backlog`, `stalled`: requests that wait
+//! The node polls the balancer to learn which servers get traffic and how many of their requests
+//! fail. Rollouts need this to drain a server, and for the error guard. HAProxy gets each server's
+//! weight from that server's agent (its `agent-check` port). nginx cannot do that, so the node
+//! queries the agents and reloads nginx.
+//!
+//! [`haproxy`] reads HAProxy, and [`haproxy_config`] edits its configuration. [`nginx`] does both
+//! for nginx. [`domains`] manages the TLS certificates of the nginx sites that baton writes.
 
 pub mod address_probe;
 mod backlog;
@@ -35,49 +40,45 @@ use tokio::time::{Instant, sleep_until};
 pub use haproxy::{HaProxy, main_backend};
 use haproxy_config::update::ServerListUpdate;
 
-/// Pause between two readings.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Pause between two readings while a drain begins, and the time for which that holds. HAProxy asks an agent every half second to two seconds.
+/// Poll interval at the start of a drain, and how long it applies. HAProxy queries an agent every
+/// 0.5 to 2 seconds.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const FAST_POLL_DURATION: Duration = Duration::from_secs(3);
 
-/// Least pause in multiples of a reading's own time, so that a balancer with thousands of servers is not kept busy.
+/// Minimum fast poll interval, as a multiple of the time that a poll takes. It limits the load on a
+/// balancer with thousands of servers.
 const FAST_POLL_PAUSE_FACTOR: u32 = 10;
 
-/// Result of one look at a balancer for one group.
+/// What one poll of a balancer shows about one group.
 pub struct BalancerObservation {
-    /// Group that was looked for.
     pub group: GroupName,
-    /// State of its servers.
     pub status: BalancerStatus,
-    /// Lines of the configuration that work against baton.
+    /// Lines of the balancer's configuration that interfere with baton.
     pub warnings: Vec<BalancerConfigWarning>,
-    /// Site in front of the group, if the balancer reaches that by HTTP.
+    /// Site that leads to the group, if the balancer proxies to the group by HTTP.
     pub site: Option<BalancerSite>,
-    /// State of the sites, while they show the page of a maintenance.
+    /// How far the sites are closed. `None` unless the group is in maintenance.
     pub closure: Option<ClosureReport>,
 }
 
 /// Load balancer on this machine.
 #[allow(async_fn_in_trait)] // each balancer has a thread of its own
 pub trait LocalBalancer {
-    /// Sees to it that the balancer has the weights which the agents name. Returns for each group which servers the balancer has,
-    /// what it sends to each, and how many of their requests have failed.
+    /// Makes sure that the balancer uses the weights that the agents report. Returns for each group
+    /// the balancer's servers, the traffic that it sends to each, and their failed requests.
     async fn poll(&mut self) -> Vec<BalancerObservation>;
 
-    /// Gives the balancer another list of servers for one group.
-    ///
-    /// # Errors
-    /// The list is as it was, for this reason.
+    /// Replaces the server list of one group. After an error, the list is unchanged.
     async fn update_servers(
         backend: &mut ServerListUpdate<'_>,
         next: &ServerList,
     ) -> Result<(), String>;
 }
 
-/// Looks at a balancer again and again, until the receiver is dropped. That takes a thread, because a look can wait for the
-/// balancer's program. After a signal of `hurry`, the looks follow each other closely for a while.
+/// Polls a balancer until the receiver is dropped. It runs on its own thread, because a poll can
+/// block on the balancer's binary. A signal on `hurry` shortens the poll interval for a while.
 pub fn watch(
     mut balancer: impl LocalBalancer + Send + 'static,
     sender: mpsc::Sender<BalancerObservation>,
@@ -87,7 +88,8 @@ pub fn watch(
     let mut run = async move || {
         let mut fast_until = Instant::now();
         loop {
-            // The node dates a reading by the arrival of the one before it.
+            // Wait until the channel is empty: the node dates an observation by the arrival of the
+            // previous one.
             if sender.reserve_many(sender.max_capacity()).await.is_err() {
                 return;
             }

@@ -1,6 +1,8 @@
-//! `--balancer`: the node beside a balancer runs `baton lb … --apply` for a group whose definition names that node.
+//! Remote setup of a balancer, for `--balancer`. If a group's definition names this node as a
+//! balancer, another node can ask it to run `baton lb … --apply` for that group.
 //!
-//! The command restarts the daemon, so it runs as a process of its own, and leaves its result in a file.
+//! That command restarts the daemon, so it runs as a separate process and leaves its result in a
+//! file.
 
 use std::fs::{self};
 use std::path::{Path, PathBuf};
@@ -22,19 +24,22 @@ use baton_host::snippet_files;
 /// Configuration of HAProxy on Debian and on Red Hat.
 const HAPROXY_FILE: &str = "/etc/haproxy/haproxy.cfg";
 
-/// Runs the command in its arguments. Its output gets the name of its result only at its end.
+/// Runs the command in its arguments. The output file is renamed to `.done` or `.failed` only when
+/// the command has exited.
 const SCRIPT: &str = r#"if "$@" >"$0.running" 2>&1; then mv "$0.running" "$0.done"; else mv "$0.running" "$0.failed"; fi"#;
 
-/// Question of another node: how far the setup for a group is. The first one begins it.
+/// Request from another node for the state of a group's balancer setup. The first such request
+/// starts the setup.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BalancerSetupRequest {
-    /// Group that the balancer is to get.
+    /// Group for which to set up the balancer.
     pub set_up_balancer: GroupName,
 }
 
 impl BalancerSetupRequest {
-    /// Refuses a setup that no operator has asked for, or that would give users to a server which nobody has admitted.
+    /// Rejects a setup that no admin has requested, or that would send users to a server that
+    /// nobody has admitted to the group.
     pub fn check(&self, local_node: &Node) -> Result<(), String> {
         let (cluster, name) = (local_node.cluster(), &self.set_up_balancer);
         let group = cluster.groups().get(name);
@@ -54,7 +59,8 @@ impl BalancerSetupRequest {
             !group.watchers.contains(&local_node.id())
                 && !group.snippet_targets(local_node.id()).is_empty()
         }) {
-            // The command asks again after these words, and another server passes the key on meanwhile.
+            // The CLI retries when it sees this message. Meanwhile, another server passes on the
+            // key.
             let snippets = local_node.snippets(name).ok_or_else(|| format!("it cannot read the own lines, although a command {NOT_ASSIGNED} {name}. Give them again: baton group set {name} --lines DIRECTORY"))?;
             if !snippet_files::are_active(
                 name,
@@ -78,7 +84,7 @@ impl BalancerSetupRequest {
         }
     }
 
-    /// Takes the next step. Blocks.
+    /// Starts the setup, or reports its progress or result. Blocks.
     pub fn respond(&self, config: &Config) -> BalancerSetup {
         self.advance(config).unwrap_or_else(|why| BalancerSetup::Failed { why })
     }
@@ -89,7 +95,7 @@ impl BalancerSetupRequest {
         let file = |extension: &str| PathBuf::from(format!("{}.{extension}", base.display()));
         let failed = |error: std::io::Error| format!("{}: {error}", base.display());
         FileAccess::Private.ensure_directory(directory).map_err(failed)?;
-        // The process inherits the lock, and so has it for as long as it lives.
+        // The child inherits the lock as its stdin, and so holds it until it exits.
         let lock = FileAccess::Private.create_file(file("lock")).map_err(failed)?;
         if lock.try_lock().is_err() {
             return Ok(BalancerSetup::Working);
@@ -117,7 +123,8 @@ impl BalancerSetupRequest {
     }
 }
 
-/// Returns the arguments of `baton lb` for the balancer that runs here. What a person has written there is not for the mesh to replace.
+/// Returns the arguments of `baton lb` for the balancer that runs here. A remote request must not
+/// replace configuration that an admin has written.
 fn lb_arguments(config: &Config, group: &GroupName) -> Result<Vec<&'static str>, String> {
     let by_hand = format!(
         "baton lb nginx -g {group} --apply, or: baton lb haproxy -g {group} --apply {HAPROXY_FILE}"
@@ -147,9 +154,10 @@ fn is_unit_active(unit: &str) -> bool {
     systemctl(&["is-active", "--quiet", unit]).is_ok()
 }
 
-/// Returns whether this server runs no balancer that a person has set up, so that baton may set up nginx for a group. Blocks.
+/// Returns whether baton may set up nginx for a group, because this server runs no balancer that an
+/// admin has set up. Blocks.
 pub fn has_no_custom_balancer(group: &GroupName) -> bool {
-    // An earlier command may have ended after it has started nginx.
+    // An earlier command may have been interrupted after it started nginx.
     let started_by_baton = || {
         let unfinished = provisioning_records::load::<UnfinishedProvisioning>(
             &UnfinishedProvisioning::path(group),

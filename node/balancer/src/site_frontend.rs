@@ -1,4 +1,7 @@
-//! Entrance of a site: the address at which the balancer on this machine takes the requests that it sends to a group.
+//! Finds a group's frontend: the address at which the local balancer accepts the requests that it
+//! sends to the group.
+//!
+//! A visit (baton's own test requests to a site) can use it to take the same path as real users.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -11,45 +14,40 @@ use crate::haproxy_config::managed_upstream::ManagedUpstream;
 use crate::nginx;
 use baton_host::config::BalancerKind;
 
-/// Bytes of a site's name.
 const HOST_NAME_BYTES_MAX: usize = 253;
 
-/// Way from this machine into a site.
+/// Address, host name and path by which this machine reaches a group through its balancer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SiteFrontend {
     /// Address on which the balancer listens.
     pub address: SocketAddr,
     /// Name and scheme of the site.
     pub site: BalancerSite,
-    /// Path from which on requests go to the group.
+    /// Path prefix of the requests that go to the group.
     pub path: String,
-    /// Way in which the balancer records a visit.
     pub tracking: VisitTracking,
 }
 
-/// Trace that a visit leaves in a balancer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VisitTracking {
     /// The requests are counted like those of users.
     Counted,
-    /// This log tells which server has answered.
+    /// This log shows which server responded.
     Logged(PathBuf),
     /// Nothing is recorded for baton.
     Untracked,
 }
 
-/// Result of the search for an entrance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FrontendLookup {
-    /// Users come in here.
     Found(SiteFrontend),
-    /// No site leads to the group. The text says what to add.
+    /// No site leads to the group. The message says what to add.
     Missing(String),
-    /// The configuration does not tell, or the group does not get requests by HTTP.
+    /// The configuration does not show the frontend, or the group gets no HTTP requests.
     Unknown,
 }
 
-/// Looks for the entrance to a group in the configuration that its mandate names. Blocks.
+/// Searches the balancer's configuration for the frontend of a group. Blocks.
 pub fn find(data_dir: &Path, group: &GroupName) -> FrontendLookup {
     let Ok(Some(managed)) = ManagedUpstream::load(data_dir, group) else {
         return FrontendLookup::Unknown;
@@ -63,7 +61,8 @@ pub fn find(data_dir: &Path, group: &GroupName) -> FrontendLookup {
     }
 }
 
-/// Returns the entrance that most users take: one with a name, with HTTPS, and for the whole site.
+/// Returns the frontend that most users are likely to use. It prefers the shortest path, then
+/// HTTPS, then a host name, then IPv4.
 pub(crate) fn preferred(all: impl Iterator<Item = SiteFrontend>) -> Option<SiteFrontend> {
     all.min_by_key(|candidate| {
         (
@@ -75,7 +74,8 @@ pub(crate) fn preferred(all: impl Iterator<Item = SiteFrontend>) -> Option<SiteF
     })
 }
 
-/// Parses `80`, `*:80`, `10.0.0.1:80` or `[::]:80`, and returns the address at which this machine reaches it.
+/// Parses `80`, `*:80`, `10.0.0.1:80` or `[::]:80`, and returns the address at which this machine
+/// reaches it.
 pub(crate) fn local_address(text: &str) -> Option<SocketAddr> {
     let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
         Some(both) => both,

@@ -1,7 +1,9 @@
-//! Server-state file, which HAProxy loads at its start (configuration manual, "load-server-state-from-file").
+//! Maintains HAProxy's server-state file, so that drained servers stay drained across a restart or
+//! reload (configuration manual, "load-server-state-from-file").
 //!
-//! Without the file, HAProxy gives every server its full weight until the server's agent has answered. HAProxy 2
-//! also warns if the file is missing, and then does not start with `zero-warning`. So the file always exists, if only empty.
+//! Without the file, HAProxy gives every server its full weight until the server's agent has
+//! responded. HAProxy 2 also warns if the file is missing, and with `zero-warning` it then does not
+//! start. So the file always exists, even if it lists no server.
 
 use baton_files::access::FileAccess;
 use baton_files::file::AtomicWriter;
@@ -17,7 +19,8 @@ use baton_rollout::slot::ServerName;
 /// First line of the file: the version of its format.
 const VERSION: &str = "1";
 
-/// Positions of the fields in a line of this version (management guide, section 9.3, "show servers state").
+/// Positions of the fields in a line of this version (management guide, section 9.3, "show servers
+/// state").
 const BACKEND: usize = 1;
 const NAME: usize = 3;
 const ADDRESS: usize = 4;
@@ -25,10 +28,12 @@ const WEIGHT: usize = 7;
 const CONFIGURED_WEIGHT: usize = 8;
 const PORT: usize = 18;
 
-/// Number of fields that HAProxy requires. The further ones would override settings for TLS and for checks.
+/// Number of fields that HAProxy requires. The later fields would override settings for TLS and for
+/// checks.
 const FIELDS: usize = 20;
 
-/// Directory of the rules by which systemd creates files at boot, before it starts any service (tmpfiles.d(5)).
+/// Directory of the rules by which systemd creates files at boot, before it starts any service
+/// (tmpfiles.d(5)).
 const TMPFILES_DIRECTORY: &str = "/etc/tmpfiles.d";
 
 /// Returns the path of a group's file. It lies beside HAProxy's socket, where HAProxy may read it.
@@ -36,10 +41,7 @@ pub fn path(socket: &Path, group: &GroupName) -> PathBuf {
     socket.with_file_name(format!("baton-{group}.state"))
 }
 
-/// Creates a file without any server, unless the file exists.
-///
-/// # Errors
-/// The file cannot be written.
+/// Creates a state file without servers, unless the file exists.
 pub fn create(path: &Path) -> io::Result<()> {
     match FileAccess::Public.create_new_file(path) {
         Ok(mut file) => writeln!(file, "{VERSION}"),
@@ -48,10 +50,8 @@ pub fn create(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Lets systemd do so at each boot, which empties `/run`. HAProxy may start before the daemon, or without it.
-///
-/// # Errors
-/// The rule cannot be written.
+/// Makes systemd create the state file at each boot, because a boot empties `/run`. HAProxy may
+/// start before the daemon, or without it.
 pub fn create_at_boot(path: &Path, group: &GroupName) -> io::Result<()> {
     let rules = Path::new(TMPFILES_DIRECTORY).join(format!("baton-{group}.conf"));
     let path = baton_api::systemctl::quote_argument(&path.to_string_lossy());
@@ -67,18 +67,20 @@ pub fn create_at_boot(path: &Path, group: &GroupName) -> io::Result<()> {
         .map_err(io::Error::other)
 }
 
-/// Ports that servers are to have after the next reload, by their names in HAProxy. It also has the slots that this reload adds.
+/// Port that each server will have after the next reload, by its name in HAProxy. It includes the
+/// slots that this reload adds.
 pub type NextPorts = BTreeMap<String, u16>;
 
 /// Changes that a reload is about to make to a backend.
 pub(crate) struct PendingChanges<'a> {
     pub(crate) backend: &'a str,
     pub(crate) ports: &'a NextPorts,
-    /// Answer of the running HAProxy to `show servers state`.
+    /// Response of the running HAProxy to `show servers state`.
     pub(crate) states: &'a str,
 }
 
-/// Puts the changes into the file before a reload, which would otherwise bring back the old ports, and send users to idle slots.
+/// Writes the changes into the file before a reload. Otherwise the reload would restore the old
+/// ports, and send users to idle slots.
 pub(crate) fn write_pending(path: &Path, pending: &PendingChanges<'_>) -> io::Result<()> {
     match fs::read_to_string(path) {
         Ok(text) if !pending.ports.is_empty() => replace(path, &pending.apply_to(&text)),
@@ -101,9 +103,9 @@ impl PendingChanges<'_> {
         let known = Vec::from_iter(lines.filter(|it| it.get(BACKEND) == Some(&self.backend)));
         let added = self.ports.iter().filter_map(|(name, port)| {
             let is_new = known.iter().all(|fields| fields.get(NAME) != Some(&name.as_str()));
-            // HAProxy warns of another id than the backend has.
+            // HAProxy warns if this id differs from the backend's.
             let id = known.first()?.first().filter(|_| is_new)?;
-            // Up, with 0 of baton's weight of 100, until the agent has answered.
+            // The server starts as up, with weight 0 of 100, until its agent has responded.
             Some(format!(
                 "{id} {} 0 {name} - 2 0 0 100 0 6 3 4 6 22 0 0 - {port} -\n",
                 self.backend
@@ -118,7 +120,7 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
         .write(path, text.as_bytes())
 }
 
-/// File for one backend. It is emptied when this value is dropped, because states that nobody updates do harm.
+/// State file of one backend. Dropping this value empties the file, because stale states do harm.
 pub(super) struct StateFile {
     path: PathBuf,
     /// Content that was written last.
@@ -131,7 +133,7 @@ impl StateFile {
         Self { path, written: String::new(), has_failed: false }
     }
 
-    /// Updates the file from an answer to `show servers state`. A lasting error is logged once.
+    /// Updates the file from a response to `show servers state`. A persistent error is logged once.
     pub(super) fn update(
         &mut self,
         states: &str,
@@ -152,7 +154,8 @@ impl StateFile {
         (self.written, self.has_failed) = (text, result.is_err());
     }
 
-    /// Makes sure that the file exists while HAProxy does not answer. Its directory may not exist either then.
+    /// Makes sure that the file exists while HAProxy does not respond. Errors are ignored, because
+    /// the directory may be missing then.
     pub(super) fn ensure_exists(&self) {
         let _ = create(&self.path);
     }
@@ -164,8 +167,9 @@ impl Drop for StateFile {
     }
 }
 
-/// Returns the content of the file. HAProxy prefers the addresses and ports in the file to those in its configuration. So
-/// the file has no addresses, and only the servers that an agent keeps from their full weight, or whose machine is gone.
+/// Returns the content of the file. HAProxy prefers the addresses and ports in this file to those
+/// in its configuration. So the file omits addresses, and lists only the servers whose weight an
+/// agent has reduced, or whose machine is gone.
 fn render(states: &str, backend: &str, servers: &BTreeMap<ServerName, BackendServer>) -> String {
     let kept = |line: &str| {
         let mut fields: [&str; FIELDS] =

@@ -1,4 +1,7 @@
-//! Orders about rollouts. On a server, its daemon signs them. Outside the mesh, the key signs what a server has drafted.
+//! Submits operator commands that start or control a rollout.
+//!
+//! On a server, the daemon signs the command. Outside the mesh, a server drafts the command, and
+//! the local key signs the draft after checking it.
 
 use baton_base::codec;
 use baton_base::id::{GroupName, MeshId, ServiceName};
@@ -15,28 +18,25 @@ use baton_api::remote_request::{CommandDraft, DraftRequest};
 use baton_api::request::{Accepted, DeployRequest, RolloutCommandRequest};
 use baton_api::view::ReleaseTraits;
 
-/// Release to deploy.
 #[derive(Clone)]
 pub(crate) struct SelectedRelease {
     /// Id of the release, or its version if only that is known.
     pub(crate) id: String,
-    /// Version of the release.
     version: String,
-    /// Service of the release, if known.
     service: Option<ServiceName>,
-    /// Facts that the plan of a server without the files would lack.
+    /// Facts about the release for its plan, which a server without the files would not know.
     pub(crate) traits: Option<ReleaseTraits>,
 }
 
 impl SelectedRelease {
-    /// Returns the release with the header that this machine has signed. The server's answer says only under which id the mesh
-    /// knows it.
+    /// Takes the version and service from the `header` that this machine has signed. The server's
+    /// response provides only the `id`.
     pub(crate) fn from_header(header: &Header, id: String) -> Self {
         let (version, service) = (header.version.to_string(), Some(header.service.clone()));
         Self { id, version, service, traits: None }
     }
 
-    /// Returns the release with this version or id.
+    /// Selects a release by its version or id.
     pub(crate) fn named(name: &str) -> Self {
         Self { id: name.to_owned(), version: name.to_owned(), service: None, traits: None }
     }
@@ -63,7 +63,7 @@ pub(crate) async fn deploy(
         .await
 }
 
-/// Gives an order about the rollout under way.
+/// Submits an operation on the group's running rollout, such as a pause.
 pub async fn control_rollout(
     client: &ApiClient,
     group: &GroupName,
@@ -84,8 +84,8 @@ pub async fn control_rollout(
     }
 }
 
-/// Checks that the server has drafted an order to deploy this version to this group, before the key signs it. In a mesh, each version
-/// of a service belongs to one release.
+/// Checks that the server's draft deploys this version to this group, before the key signs it. The
+/// version is enough, because in a mesh each version of a service belongs to one release.
 fn check_draft(
     draft: &CommandDraft,
     mesh: MeshId,
@@ -131,7 +131,7 @@ mod tests {
 
     use super::*;
 
-    /// A compromised server must not get another order signed.
+    /// A compromised server must not obtain a signature for another command.
     #[test]
     fn only_the_expected_command_is_signed() {
         let (data, source) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

@@ -1,4 +1,7 @@
-//! Files of a release that its site would publish, and that look private.
+//! Warnings about files that look private, such as keys, and that a release would publish on its
+//! site.
+//!
+//! A path is "closed" if the site refuses to serve it.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +15,8 @@ use baton_source::contents::summarize_paths;
 use baton_source::{definition, htaccess};
 use baton_spec::site::{SiteRules, blocks, matches_glob};
 
-/// Names of files that are seldom meant for the public, besides those that a PHP site closes by itself.
+/// Names of files that are seldom meant for the public, besides those that a PHP site closes by
+/// itself.
 const PRIVATE_PATTERNS: [&str; 11] = [
     "*.key",
     "*.p12",
@@ -47,7 +51,8 @@ impl ServedFiles<'_> {
             .unwrap_or_default()
     }
 
-    /// Returns an entry of `closed` that covers no file, and would cover a public one if it began at the root.
+    /// Returns an entry of `closed` that matches no file, but would match a public file if it were
+    /// relative to the site's root.
     fn misplaced_entry(&self, files: &[PathBuf]) -> Option<&String> {
         let covers = |entry: &str, path: &Path| blocks(entry, &path.to_string_lossy());
         self.rules.closed.iter().find(|entry| {
@@ -84,7 +89,8 @@ fn looks_private(path: &Path, kind: SiteKind) -> bool {
         .any(|pattern| matches_glob(pattern, &name))
 }
 
-/// Names the files that become public with this release, and the paths that only Apache would keep closed.
+/// Warns of private-looking files that become public with this release, and of paths that only
+/// `.htaccess` protects, which nginx ignores.
 pub(super) fn warn_exposed(
     context: &ClientContext,
     group: &GroupName,

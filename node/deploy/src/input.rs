@@ -10,7 +10,7 @@ use baton_source::asset::AssetOptions;
 use baton_source::git::Repository;
 use baton_source::image::ImageOptions;
 
-/// Subject of a deployment.
+/// What a command deploys.
 pub enum Input {
     /// Version or id of a release that the mesh has.
     Release(String),
@@ -22,17 +22,15 @@ pub enum Input {
 
 /// Files of a new release.
 pub struct FileInput {
-    /// Place of the files.
     pub location: SourceLocation,
-    /// Asset of the repository's release, instead of its files.
+    /// Release asset to deploy instead of the repository's files.
     pub asset: AssetOptions,
-    /// Image, instead of the files beside `baton.toml`.
+    /// Container image to deploy instead of the files beside `baton.toml`.
     pub image: ImageOptions,
-    /// Whether the `[build]` of a directory runs first, as that of a repository always does.
+    /// Whether to run the `[build]` of a directory. A repository's `[build]` always runs.
     pub builds: bool,
 }
 
-/// Place of the files of a new release.
 pub enum SourceLocation {
     /// Directory or release file.
     Path(String),
@@ -58,7 +56,7 @@ impl Input {
         FileInput::parse(argument, asset, image, builds).map(Self::Files)
     }
 
-    /// Returns the directory of this machine that the command names.
+    /// Returns the local directory that the command names, if any.
     pub fn directory(&self) -> Option<&Path> {
         match self {
             Self::Files(FileInput { location: SourceLocation::Path(path), .. }) => {
@@ -86,7 +84,8 @@ impl FileInput {
         Ok(Self { location, asset, image, builds })
     }
 
-    /// Finds or fetches the files. On a server, an image without a `baton.toml` gets that of the release that `group` runs.
+    /// Finds or fetches the files. On a server, an image without a `baton.toml` gets that of the
+    /// release that `group` runs.
     pub async fn fetch(
         &self,
         context: &ClientContext,
@@ -103,7 +102,7 @@ impl FileInput {
             .await
     }
 
-    /// Returns the checked files that are to leave this machine.
+    /// Fetches and checks the files for an upload from this machine.
     pub async fn for_upload(
         &self,
         context: &ClientContext,

@@ -1,11 +1,20 @@
-//! Deployments, as the command of a person sees them: from a [source](baton_source) to the end of the rollout.
+//! The client side of a deployment, from a [source](baton_source) to the end of the rollout.
 //!
-//! ssh, `--remote` and `follow` all take the way of [`deploy`]. They differ only in the key that signs.
+//! Deployments over ssh, with `--remote` and by `follow` all go through [`deploy`]. They differ
+//! only in the key that signs.
 //!
-//! * [`input`]: what is deployed; [`plan`]: what that would do; `release`: makes the release, by [`seeding`]; [`commands`]: start and steer the rollout; [`wait`]: follows it
-//! * `checks`: what would fail in a release; `omissions`: files of the source that the service will not see; `turn`, `queue`: wait for other builds, and for other rollouts; `repetition`: recognizes a repeated command
-//! * [`build`]: runs the `[build]` of a source; [`job`]: lets that outlast the command, on the right server
-//! * [`remote`]: finished files from a machine outside the mesh, which has [`signed`] them itself; [`follow`]: deploys each push
+//! - [`input`] parses what is deployed, and [`plan`] shows what the deployment would do.
+//! - `release` makes the release, and [`seeding`] packs its files.
+//! - [`commands`] starts and controls the rollout, and [`wait`] waits for its end.
+//! - `checks` finds what would fail in a release. `omissions` warns of files that the service will
+//!   not see.
+//! - `turn` waits for other builds, `queue` waits for other rollouts, and `repetition` recognizes a
+//!   repeated command.
+//! - [`build`] runs the `[build]` of a source. [`job`] runs it on the right server, in a process
+//!   that outlives the command.
+//! - [`remote`] uploads finished files from a machine outside the mesh, which has [`signed`] them
+//!   itself.
+//! - [`follow`] deploys each push to a repository.
 
 pub mod build;
 mod checks;
@@ -46,8 +55,9 @@ use baton_source::{ReleaseSource, definition, monorepo};
 /// Time that a daemon gets after its start to join the groups of its `node.toml`.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Waits until the mesh knows a group that this server's `node.toml` names: the `wanted` one, or any. A script that has just restarted
-/// the daemon is faster than that. If the time runs out, the next request says what is missing.
+/// Waits until the mesh knows a group from this server's `node.toml`: the `wanted` one, or any. A
+/// script may restart the daemon and deploy before the daemon has joined its groups. After a
+/// timeout, the next request reports what is missing.
 pub async fn await_group(context: &ClientContext, wanted: Option<&GroupName>) {
     let configured =
         changes::local_config(&context.data_dir).map(|it| it.groups).unwrap_or_default();
@@ -83,18 +93,18 @@ pub struct DeployOptions {
     pub direction: RolloutDirection,
     /// Whether the build takes nothing from earlier ones.
     pub is_clean: bool,
-    /// Whether the error guard leaves this rollout alone.
+    /// Whether the error guard is off for this rollout.
     pub no_error_guard: bool,
     /// Whether this rollout goes on without dead servers, and may restart the last one that serves.
     pub allow_downtime: bool,
-    /// Longest wait for other rollouts of the group; `None` refuses the deployment if one is under way.
+    /// Longest wait for other rollouts of the group; `None` refuses the deployment if one is under
+    /// way.
     pub queue: Option<Duration>,
-    /// Rollout that must still be the group's last one when the order is given.
+    /// Rollout that must still be the group's last one when the command is submitted.
     pub after: Option<RolloutId>,
 }
 
 impl DeployOptions {
-    /// Returns the request for a deployment without options.
     pub fn new(what: String, group: GroupName) -> Self {
         Self {
             what,
@@ -158,7 +168,7 @@ pub async fn deploy(
     roll_out(context, request, &release).await
 }
 
-/// Returns the files from which the release is made, or built.
+/// Fetches and checks the files from which the release is made or built.
 async fn fetch_checked(
     context: &ClientContext,
     files: &FileInput,
@@ -175,7 +185,8 @@ async fn fetch_checked(
     definition::copy_from_project(context, &source.path).map(|()| source)
 }
 
-/// Starts the rollout of a release, once it has its turn.
+/// Starts the rollout of a release. If the request allows queueing, waits for conflicting rollouts
+/// first.
 async fn roll_out(
     context: &ClientContext,
     request: &DeployOptions,
@@ -218,7 +229,8 @@ async fn plan_and_submit(
     Ok(accepted)
 }
 
-/// Gives a source the `baton.toml` for the group, which is that of the last release if it has none.
+/// Selects the source's `baton.toml` for the group. A source without one gets the file of the last
+/// release.
 async fn ensure_service_file(
     context: &ClientContext,
     request: &DeployOptions,
@@ -260,13 +272,13 @@ pub async fn start_rollout(
     commands::deploy(&context.client, request, &chosen).await
 }
 
-/// Restarts the services of a group, or only that on one server.
+/// Restarts the service of a group on all its servers, or only on `node`.
 pub async fn restart(
     context: &ClientContext,
     group: &GroupName,
     node: Option<NodeName>,
 ) -> Result<Accepted, CommandError> {
-    // Without a plan, the restart is refused, too, and says why.
+    // If planning fails, the restart request fails too, and reports the reason.
     if let Ok(mut plan) = plan::fetch(&context.client, group, None).await
         && plan.conflict.is_none()
     {

@@ -1,5 +1,8 @@
-//! Files of a directory that its service will not see: those that `exclude` leaves out, those that `persist` covers, and those
-//! of a running site that its first release lacks.
+//! Warnings about files that the service will not see:
+//!
+//! - files that `exclude` leaves out of the release
+//! - files of the release that `persist` hides
+//! - files of a running site that are missing from its first release
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +21,8 @@ use baton_service::directory::{GroupDirectory, persist};
 use baton_source::contents::{DirectoryScan, summarize_paths};
 use baton_source::definition;
 
-/// Names these files, and a probe that is missing. `persist` is a setting of each server, so only that of this machine is known.
+/// Warns of omitted files, and of a missing readiness probe. Each server has its own `persist`
+/// setting, so only the local one is checked.
 pub(super) fn warn_omitted(
     context: &ClientContext,
     group: &GroupName,
@@ -63,8 +67,8 @@ pub(super) fn warn_omitted(
     }
 }
 
-/// Names the files of a running site that would no longer be served. A release of files replaces the `whole` directory, and any other
-/// one only the entries that it has.
+/// Warns of files of a running site that would no longer be served. A release of files replaces the
+/// `whole` directory. Any other release replaces only its own top-level entries.
 fn warn_dropped(context: &ClientContext, unit: &UnitConfig, released: &[PathBuf], whole: bool) {
     let directory = GroupDirectory::new(&unit.directory, &unit.persist);
     if directory.current_release().is_some() {

@@ -1,4 +1,4 @@
-//! Plans: what a deployment would do, and what forbids it.
+//! Previews a deployment, prints its rollout plan, and rejects it if the plan has a blocker.
 
 use baton_base::id::{GateName, GroupName, Version};
 
@@ -14,7 +14,8 @@ use baton_service::adopted::changes;
 use baton_source::upload::cache::UploadCache;
 use baton_source::{ReleaseSource, contents, definition, monorepo};
 
-/// Returns what a deployment would do. This fetches a repository, an asset or an image as the deployment would, and builds nothing.
+/// Returns what a deployment would do. This fetches a repository, an asset or an image as the
+/// deployment would, and builds nothing.
 pub async fn preview(
     context: &ClientContext,
     input: &Input,
@@ -29,7 +30,7 @@ pub async fn preview(
         allow_downtime: request.allow_downtime,
     };
     let (mut version, mut contents) = (version.clone(), Ok(Vec::new()));
-    // A checkout vanishes with this value, and the daemon is still to read it.
+    // Dropping the source deletes its checkout, so it must live until the daemon has read it.
     let mut source = match input {
         Input::Release(name) => {
             plan_request.release = Some(name.clone());
@@ -85,8 +86,8 @@ pub async fn preview(
     Ok(plan)
 }
 
-/// Returns whether the files would be released as they are. Otherwise says what a deployment would add, and the plan is for any new
-/// release.
+/// Returns whether the files would be released as they are. Otherwise prints what a deployment
+/// would add, and the caller plans for an unspecified new release.
 async fn is_complete(
     context: &ClientContext,
     DeployOptions { what, group, .. }: &DeployOptions,
@@ -124,7 +125,7 @@ async fn version_conflicts(
     Ok(same.map(warning).collect())
 }
 
-/// Returns the plan for a release; without one, for any new release.
+/// Requests the plan for a release, or for an unspecified new release if `release` is `None`.
 pub async fn fetch(
     client: &ApiClient,
     group: &GroupName,
@@ -133,7 +134,7 @@ pub async fn fetch(
     client.plan(&new_plan_request(group, release)).await
 }
 
-/// Like [`fetch`], with the consent of a request.
+/// Like [`fetch`], but honors the request's `allow_downtime`.
 pub(super) async fn for_request(
     context: &ClientContext,
     request: &DeployOptions,
@@ -151,7 +152,7 @@ fn new_plan_request(group: &GroupName, release: Option<&str>) -> PlanRequest {
     PlanRequest { group, release, directory: None, service: None, allow_downtime: false }
 }
 
-/// Refuses a rollout that no release could have.
+/// Rejects a deployment that would be blocked regardless of its release.
 pub fn check_plan(plan: &RolloutPlan, request: &DeployOptions) -> Result<(), CommandError> {
     if request.queue.is_none() {
         check_conflict(plan)?;
@@ -191,7 +192,6 @@ pub fn check_freeze(plan: &RolloutPlan) -> Result<(), CommandError> {
     plan.frozen.clone().map_or(Ok(()), |message| Err(CommandError { message, exit: Exit::Frozen }))
 }
 
-/// Describes a plan, line by line.
 pub fn describe(plan: &RolloutPlan) -> String {
     let mut lines = Vec::new();
     let moving = plan.restarts.len() + plan.current.len();

@@ -1,7 +1,8 @@
-//! Wait of a deployment for the other rollouts of its group.
+//! Makes a deployment wait for the other rollouts of its group.
 //!
-//! The release is made before the wait, so releases are numbered in the order of their commands. If a later one gets its turn
-//! first, the mesh refuses the earlier one, and older code never replaces newer code.
+//! The release is made before the wait, so releases are numbered in the order of their commands. If
+//! a later release is deployed first, the mesh rejects the earlier one, so older code never
+//! replaces newer code.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +11,9 @@ use baton_api::context::ClientContext;
 use baton_api::exit::{CommandError, Exit};
 use baton_api::request::Accepted;
 
-/// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Repeats `submit` while another rollout is in its way, for as long as the request allows.
+/// Retries `submit` while it conflicts with another rollout, up to the request's `queue` timeout.
 pub(super) async fn retry_on_conflict<F>(
     context: &ClientContext,
     request: &DeployOptions,

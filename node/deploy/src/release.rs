@@ -1,4 +1,5 @@
-//! Release of a source on this server: one that an earlier command has made, or a new one, after its build.
+//! Turns a source into a release on this server. Reuses the release of an earlier command if
+//! possible, and otherwise builds and packs a new one.
 
 use std::time::Duration;
 
@@ -17,29 +18,32 @@ use crate::release_lock::ReleaseLock;
 use crate::repeated_command::DeployPreflight;
 use crate::{DeployOptions, checks, omissions, seeding};
 
-/// Time for which finished files wait for the command of their key, and the times that it may be lost again while they are packed.
+/// How long finished files wait for the remote command that must sign them to reconnect.
 const SIGNER_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How often packing is attempted. The remote command may disconnect again during each attempt.
 const SEED_ATTEMPTS_MAX: usize = 3;
 
-/// Process that makes a release. The sources may be the upload of a laptop.
+/// The process that makes a release. The hash identifies the upload, if a laptop has sent the
+/// sources.
 pub(crate) enum ReleaseMaker<'a> {
     /// A command whose files need no build.
     Command(Option<ChunkHash>, DeployPreflight),
-    /// A job with the key of this server.
+    /// A job that signs with the key of this server.
     LocalJob(Option<ChunkHash>),
-    /// A job for a key on another machine.
+    /// A job whose release is signed by a key on another machine.
     RemoteJob(BuildJob, &'a Credential),
 }
 
-/// Release that the mesh has taken.
+/// Release that the mesh has accepted.
 pub(crate) struct AcceptedRelease {
     pub id: String,
-    /// Work that puts the installed files back for the next build, and ends the turn. No rollout waits for it.
+    /// Task that moves the installed files back for the next build, and then releases the group's
+    /// lock. No rollout waits for it.
     cleanup: Option<JoinHandle<()>>,
 }
 
 impl AcceptedRelease {
-    /// Waits for the end of that work, and returns the id.
+    /// Waits for the cleanup, and returns the release id.
     pub async fn finish(self) -> String {
         if let Some(cleanup) = self.cleanup {
             // After a panic, the next build only copies these files again.
@@ -68,7 +72,8 @@ pub(crate) async fn make(
     {
         return Ok(AcceptedRelease { id: release, cleanup: None });
     }
-    // A job may have waited for a build whose rollout is now in its way.
+    // A job may have waited for another build, whose rollout may conflict with this one. So check
+    // again.
     let (preflight, job, key) = match maker {
         ReleaseMaker::Command(_, preflight) => (preflight, None, None),
         ReleaseMaker::LocalJob(_) => (DeployPreflight::run(context, request).await?, None, None),
@@ -128,7 +133,8 @@ pub(crate) async fn make(
     }
 }
 
-/// Names what will be wrong with finished files in a group. Nothing is refused, so the files are packed meanwhile.
+/// Prints warnings about finished files. These checks reject nothing, so they run while the files
+/// are packed.
 async fn warn_about_files(context: &ClientContext, group: &GroupName, files: &mut BuiltFiles) {
     let (task_context, group, path) = (context.clone(), group.clone(), files.path.clone());
     let omissions =
@@ -143,7 +149,8 @@ async fn warn_about_files(context: &ClientContext, group: &GroupName, files: &mu
     }
 }
 
-/// Seeds files while the command of their key is there to sign them. Other builds do not wait for one that is gone.
+/// Seeds the files while the remote command is connected to sign them. If it disconnects, the lock
+/// is released, so that other builds do not wait for it.
 async fn seed_for_key(
     context: &ClientContext,
     seed: &SeedRequest,
@@ -170,7 +177,8 @@ async fn seed_for_key(
     Err(gone())
 }
 
-/// Returns the id of a release that the mesh has taken. Another service may have a release of the same version.
+/// Returns the id of a release, if the mesh has registered it. The version would be ambiguous,
+/// because another service may use it too.
 pub(crate) fn registered_id(seeded: SeedResult) -> Result<String, CommandError> {
     let Some(reason) = seeded.obstacle else { return Ok(seeded.release) };
     let message = format!(

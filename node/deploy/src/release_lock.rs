@@ -1,4 +1,7 @@
-//! Order of the releases for a group. On one server, they are made in the order of their commands, so that older code replaces no newer code.
+//! A first-come, first-served lock for making the releases of a group.
+//!
+//! On one server, releases are made in the order of their commands, so that older code never
+//! replaces newer code.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -21,19 +24,20 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Right to build for a group, or to make a release of an upload. One process on a server has it at a time.
+/// Right to build for a group, or to make a release of an upload. Only one process on a server
+/// holds it at a time.
 pub(super) struct ReleaseLock {
     _lock: File,
     /// File with the `wish` of the group's last upload, and the id of its release.
     last_upload_path: PathBuf,
-    /// Text that is the same for commands that ask for the same release, while builds get the same variables.
+    /// Equal for commands that ask for the same release, as long as the build variables are
+    /// unchanged. `None` without an upload.
     fingerprint: Option<String>,
-    /// Versions that the mesh had when the turn began.
+    /// Versions that the mesh had when the lock was acquired.
     known_versions: BTreeSet<String>,
 }
 
 impl ReleaseLock {
-    /// Waits for the turn.
     pub(super) async fn acquire(
         context: &ClientContext,
         request: &DeployOptions,
@@ -77,7 +81,8 @@ format!("waits for an earlier command, which is making a release for {group}. To
         })
     }
 
-    /// Returns the release that an earlier command has made of the same files, unless its service has a newer one.
+    /// Returns the release that an earlier command has made of the same files, unless its service
+    /// has a newer one.
     pub(super) async fn earlier_release(
         &self,
         context: &ClientContext,
@@ -102,7 +107,8 @@ format!("waits for an earlier command, which is making a release for {group}. To
         Ok(Some(release.id.clone()))
     }
 
-    /// Refuses a finished build if the group has got a release that was made meanwhile, as on another server. That may be newer code.
+    /// Rejects a finished build if a release that was made meanwhile, for example on another
+    /// server, has been deployed to the group. That release may have newer code.
     pub(super) async fn check_overtaken(
         &self,
         context: &ClientContext,
@@ -129,7 +135,8 @@ format!("waits for an earlier command, which is making a release for {group}. To
     }
 }
 
-/// Takes the last place in a queue, which is a directory with a locked file for each process. Returns that file, and those before it.
+/// Joins the end of a queue, which is a directory with one locked file for each process. Returns
+/// this process's file, and the files ahead of it.
 fn enqueue(queue: &Path) -> io::Result<(File, Vec<File>)> {
     let directory = FileAccess::Private.ensure_directory(queue).and_then(|()| File::open(queue))?;
     directory.lock()?;

@@ -1,6 +1,7 @@
-//! Machine that is in no mesh, such as a CI runner: its client, and its releases of finished files.
+//! Deploys finished files from a machine outside the mesh, such as a CI runner.
 //!
-//! It signs these releases before any server sees them, so no server can change them. Servers of all versions take them in this form.
+//! That machine signs the release before any server sees it, so no server can change it. Servers of
+//! all versions accept releases in this form.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,7 +33,8 @@ use baton_host::store::ReleaseFile;
 use baton_rollout::legacy_text::VERSION_TAKEN;
 use baton_source::{ReleaseSource, ci, definition};
 
-/// Reads the key from the environment, and returns a client for the first of `servers` that answers.
+/// Reads the key from the environment, and returns a client for the first of `servers` that
+/// answers.
 pub fn client(servers: &[String]) -> Result<ApiClient, CommandError> {
     let server = RemoteServer::new(servers, signed::signer(None)?, |address, signer| {
         Box::pin(async move {
@@ -54,7 +56,8 @@ pub fn only_group(server: &RemoteServer) -> Result<GroupName, CommandError> {
     Err(CommandError::refused("the key is not for exactly one group: name the group with -g"))
 }
 
-/// Refuses finished files that the key cannot release. A plan uploads nothing, so no server can look at them.
+/// Rejects finished files that the key cannot release. A plan uploads nothing, so no server can do
+/// this check.
 pub(crate) fn check(
     context: &ClientContext,
     server: &RemoteServer,
@@ -84,7 +87,8 @@ pub(crate) async fn sign_and_upload(
     let repeats = preflight.in_progress.clone().map(|version| (version, &preflight.plan));
     let may_queue = repeats.is_some() && request.queue.is_some();
     match upload(context, server, source, request, repeats).await {
-        // These are other files than those under way. A job in the queue uploads them meanwhile.
+        // The files differ from those of the running rollout. A queued deployment uploads them
+        // while it waits.
         Err(failed) if may_queue && failed.exit == Exit::Conflict => {
             upload(context, server, source, request, None).await
         }
@@ -92,8 +96,8 @@ pub(crate) async fn sign_and_upload(
     }
 }
 
-/// Makes a release of the source, and sends the chunks that the mesh lacks. While a version is `in_progress`, any other release is refused
-/// for the conflict of that plan.
+/// Makes a release of the source, and sends the chunks that the mesh is missing. If a version is
+/// `in_progress`, any other release fails with the conflict in the accompanying plan.
 async fn upload(
     context: &ClientContext,
     server: &RemoteServer,
@@ -121,7 +125,8 @@ async fn upload(
         check(Some(&version))?;
         return upload_as(context, server, (source, request), version, || check(None)).await;
     }
-    // A key cannot list the versions, so only the refusal shows that another command has taken this second.
+    // A key cannot list versions, so only a rejection shows that another command has taken the
+    // version for this second.
     let mut taken = Vec::new();
     loop {
         let version = timestamp_version(taken.clone());
@@ -130,7 +135,8 @@ async fn upload(
                 if failed.message.contains(VERSION_TAKEN) && taken.len() < VERSION_ATTEMPTS =>
             {
                 taken.push(version);
-                // The sequence number is the time, too, and must be higher than that of the other release.
+                // The sequence number is also a time in seconds, and must be higher than the other
+                // release's.
                 tokio::time::sleep(Duration::from_millis(
                     (1000 - unix_time().subsec_millis()).into(),
                 ))
@@ -141,7 +147,8 @@ async fn upload(
     }
 }
 
-/// Signs a directory with this version, and uploads it. `check_new` may refuse a release that the mesh does not have yet.
+/// Signs a directory with this version, and uploads it. `check_new` may refuse a release that the
+/// mesh does not have yet.
 async fn upload_as(
     context: &ClientContext,
     server: &RemoteServer,
@@ -153,7 +160,8 @@ async fn upload_as(
         directory: source.path.clone(),
         service: request.service.clone(),
         version,
-        // Without a version, the commit would become one, and two directories of one job would count as one release.
+        // Without a version, the commit would be used as the version, and two directories from one
+        // CI job would count as one release.
         origin: source
             .origin
             .clone()
@@ -225,7 +233,6 @@ async fn send(
     server.send_file(routes::upload(), file, progress_callback(context)).await
 }
 
-/// Returns the function that shows the progress of an upload.
 fn progress_callback(context: &ClientContext) -> impl Fn(u64, u64) + Send + Sync + use<> {
     let meter = context.console.progress_bar();
     move |done, total| meter.iter().for_each(|it| it.show(done, total, "bytes uploaded"))

@@ -1,6 +1,9 @@
-//! Deployment that is repeated, as after a lost connection. The first command may have ended at any point, or may still run
-//! because its server has not noticed the loss. The second one watches the same [job](crate::job), or takes its release. The log then decides whether
-//! the second order follows the rollout or tries it again: see [`baton_rollout::cluster::repeated_command`].
+//! Recognizes a deploy command that is run a second time, for example after a lost connection.
+//!
+//! The first command may have ended at any point, or may still run because its server has not
+//! noticed the loss. The second command watches the same [job](crate::job), or reuses its release.
+//! The replicated log then decides whether the second command follows the existing rollout or
+//! retries it: see [`baton_rollout::cluster::repeated_command`].
 
 use baton_base::id::Version;
 use baton_release::header::ReadHeader as _;
@@ -16,10 +19,12 @@ use baton_host::store::ReleaseFile;
 use baton_service::adopted::changes;
 use baton_source::{ReleaseSource, definition};
 
-/// Check before the long steps, which refuses what would be refused for any release.
+/// Early check, before the slow steps, that rejects a deployment which would fail regardless of its
+/// release.
 pub(crate) struct DeployPreflight {
     pub(crate) plan: RolloutPlan,
-    /// Version of a rollout that the request may repeat. Then the check waits until the files are known.
+    /// Version of a running rollout that the request may be repeating. If set, the check is
+    /// deferred until the files are known.
     pub(crate) in_progress: Option<Version>,
 }
 
@@ -49,7 +54,8 @@ impl DeployPreflight {
             .map_or(Ok(()), |reason| Err(CommandError::refused(reason)))
     }
 
-    /// Returns the id of the release under way, if it was made of this source. Otherwise completes the check.
+    /// Returns the id of the release under way, if it was made of this source. Otherwise completes
+    /// the check.
     pub(crate) async fn repeated_release(
         &self,
         context: &ClientContext,
@@ -69,20 +75,21 @@ async fn conflicting_rollout(context: &ClientContext, plan: &RolloutPlan) -> Opt
     context.client.rollout(&plan.group, &RolloutQuery::default()).await.ok()
 }
 
-/// Returns the version of the rollout that is in the way of a plan, unless the request cannot mean that release.
+/// Returns the version of the conflicting rollout, unless the request cannot refer to that release.
 async fn version_in_progress(
     context: &ClientContext,
     request: &DeployOptions,
     plan: &RolloutPlan,
 ) -> Option<Version> {
     let version = conflicting_rollout(context, plan).await?.version;
-    // A further build of a version has a suffix.
+    // A rebuild of a version adds a suffix to it.
     let may_match =
         request.version.as_ref().is_none_or(|named| version.starts_with(named.as_str()));
     version.parse().ok().filter(|_| may_match)
 }
 
-/// Returns the id of the release with this version, if it was made of the same source. Builds nothing.
+/// Returns the id of the release with this version, if it was made of the same source. Builds
+/// nothing.
 async fn matching_release(
     context: &ClientContext,
     request: &DeployOptions,
@@ -107,7 +114,7 @@ async fn matching_release(
     Some(seeded.ok()?.release)
 }
 
-/// Returns the rollout that is in the way of a plan, if it has the planned release.
+/// Returns the conflicting rollout, if it deploys the planned release.
 pub(super) async fn repeated_rollout(
     context: &ClientContext,
     plan: &RolloutPlan,
@@ -117,7 +124,8 @@ pub(super) async fn repeated_rollout(
         .filter(|rollout| plan.version.as_ref() == Some(&rollout.version))
 }
 
-/// Says what has become of an order, if the mesh has answered with the rollout that was there `before`.
+/// If the mesh has responded with the rollout that existed `before`, prints whether that rollout is
+/// retried or already running.
 pub(super) async fn report_repetition(
     context: &ClientContext,
     before: Option<RolloutView>,
@@ -136,7 +144,8 @@ pub(super) async fn report_repetition(
     context.print_progress(|| format!("the {} {state}", before.title()));
 }
 
-/// Refuses the retry of a failed rollout if that would discard a database, which a container may have got since the first attempt.
+/// Rejects the retry of a failed rollout if it would discard a database. A container may have
+/// gained one since the first attempt.
 pub(super) fn check_retry(
     repeated: Option<&RolloutView>,
     plan: &RolloutPlan,

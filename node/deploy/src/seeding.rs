@@ -1,4 +1,4 @@
-//! Seeds: a source becomes a release on the node of this machine.
+//! Asks the local daemon to seed a source, which packs it into a release, and shows the progress.
 
 use std::path::Path;
 use std::pin::pin;
@@ -12,11 +12,10 @@ use baton_api::request::SeedRequest;
 use baton_api::view::{SeedResult, format_bytes};
 use baton_source::ReleaseSource;
 
-/// Interval at which the progress of packing is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Makes a release of a source, and shows the progress: as a bar on a terminal, and elsewhere as lines if packing takes longer
-/// than a moment.
+/// Makes a release of a source, and shows the progress: as a bar on a terminal, and elsewhere as
+/// lines if packing takes longer than a moment.
 pub async fn seed(
     context: &ClientContext,
     source: &ReleaseSource,
@@ -59,7 +58,6 @@ pub(super) async fn run(
     }
 }
 
-/// Describes a release that was seeded.
 pub fn describe(seeded: &SeedResult) -> String {
     let known = if seeded.known { "; it was here already" } else { "" };
     format!(

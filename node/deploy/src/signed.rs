@@ -39,11 +39,9 @@ pub fn signer(file: Option<&Path>) -> Result<Signer, CommandError> {
 
 /// Directory that is to become a release.
 pub struct NewRelease {
-    /// Directory with a `baton.toml`.
     pub directory: PathBuf,
     /// Service that the release is for, instead of the one in `baton.toml`.
     pub service: Option<ServiceName>,
-    /// Version of the release.
     pub version: Version,
     /// Commit from which the directory comes, if known.
     pub origin: Option<Origin>,
@@ -57,7 +55,7 @@ pub struct SignedRelease {
 }
 
 impl SignedRelease {
-    /// Makes a release of a directory, and signs it. The temporary store is in the directory `parent`.
+    /// Makes a release of a directory, and signs it. The temporary store is created in `parent`.
     pub fn make(signer: &Signer, new: NewRelease, parent: &Path) -> Result<Self, CommandError> {
         let now = unix_time().as_secs();
         let credential = signer.credential();
@@ -72,7 +70,8 @@ impl SignedRelease {
             source: new.directory,
             service: new.service,
             version: new.version,
-            // Each release needs a higher number than those before it, and this machine does not know them.
+            // Each release needs a higher sequence number than earlier ones, which this machine
+            // does not know.
             sequence: Sequence(now),
             expires: None,
             origin: new.origin,
@@ -91,12 +90,10 @@ impl SignedRelease {
         Ok(release)
     }
 
-    /// Returns the id of the release.
     pub fn id(&self) -> ReleaseId {
         self.packed.id
     }
 
-    /// Returns the header of the release.
     pub fn header(&self) -> &Header {
         &self.packed.header
     }
@@ -106,7 +103,8 @@ impl SignedRelease {
         u32::try_from(self.packed.manifest.unique_chunks().len()).unwrap_or(u32::MAX)
     }
 
-    /// Writes the release to a file, complete or not at all, with all its chunks or only these.
+    /// Writes the release to a file atomically, with the given `chunks`, or with all chunks for
+    /// `None`.
     pub fn write(&self, chunks: Option<&Bitmap>, file: &Path) -> Result<(), CommandError> {
         let new = self.scratch.path().join("new.release");
         let written = match chunks {
@@ -126,7 +124,8 @@ impl SignedRelease {
 
 impl Drop for SignedRelease {
     fn drop(&mut self) {
-        // Directories without write permission must be emptied by the store. It keeps a release until it was in use once.
+        // Only the store can empty its read-only directories. It keeps a release until that has
+        // been in use once, hence the two passes.
         for keep in [BTreeSet::from([self.packed.id]), BTreeSet::new()] {
             let _ = self.store.retain(&keep);
         }

@@ -9,13 +9,13 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::request::RolloutQuery;
 use baton_api::view::{RolloutState, RolloutView, first_line};
 
-/// Interval at which a rollout is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a rollout may be blocked before the wait ends. Some obstacles pass by themselves.
+/// How long a rollout may be blocked before the wait ends. Some blockers clear by themselves.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The same for a failure that most servers share, such as the restart of a database.
+/// Replaces `BLOCKED_TIMEOUT` for a failure that most servers share, such as the restart of a
+/// database.
 const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the node may be unreachable during the wait, as while its daemon is updated.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,8 +23,8 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the log may have no leader before the wait ends: enough for many elections.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits for the end of a rollout, and reports its progress. Without an id, this is the group's last rollout.
-/// Ctrl-C ends only the wait.
+/// Waits for the end of a rollout, and reports its progress. Without an id, this is the group's
+/// last rollout. Ctrl-C ends only the wait.
 pub async fn wait(
     context: &ClientContext,
     group: &GroupName,
@@ -73,7 +73,8 @@ async fn follow(
                 id.get_or_insert_with(|| view.id.clone());
                 if let Some(exit) = exit_code(view.phase, view.back, view.paused_by_person) {
                     if exit == Exit::Done {
-                        // The rollout is done, whatever becomes of this question. An older daemon does not know it.
+                        // The rollout is done even if this request fails. An older daemon does not
+                        // support it.
                         view.sites = context.client.sites(group).await.unwrap_or_default();
                     }
                     report.finish(&view);
@@ -93,8 +94,8 @@ async fn follow(
                     return Ok(Exit::Paused);
                 }
             }
-            // Without an id, there is no rollout to wait for. With one, the rollout may not have reached this node
-            // yet.
+            // Without an id, there is no rollout to wait for. With one, the rollout may not have
+            // reached this node yet.
             Err(failed) if id.is_none() && failed.exit == Exit::Refused => return Err(failed),
             Err(failed) if seen_at.elapsed() > UNREACHABLE_TIMEOUT => return Err(failed),
             Err(_) => {}

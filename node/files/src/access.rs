@@ -1,7 +1,9 @@
-//! The one place at which baton makes files and directories, and gives them their modes.
+//! Creates files and directories with explicit permissions. All of baton creates them through this
+//! module.
 //!
-//! The mode never depends on the umask, or on the default of a library. A file has it from its first byte on. A file that is to get the
-//! mode of a release, or of another file, begins as [`FileAccess::Private`].
+//! The mode never depends on the umask or on a library's default, and applies before the first byte
+//! is written. A file that will get its mode from a release or from another file starts as
+//! [`FileAccess::Private`].
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write as _};
@@ -11,27 +13,26 @@ use std::path::Path;
 use rustix::fs::{Mode, OFlags, mkdirat, openat};
 use tempfile::{NamedTempFile, TempDir};
 
-/// Users who may use a file or a directory.
+/// Who may access a file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileAccess {
     /// Only the owner: state, keys, variables, sources, builds and archives.
     Private,
-    /// Others can reach a path below the directory, and cannot list it. Services run as other users, and need their releases.
+    /// Others can traverse the directory but not list it. Services run as other users, and must
+    /// reach their releases.
     Traversable,
-    /// Everybody reads: units, files of balancers and packages. Also the files of a source, inside a private directory, because their
-    /// modes become those of the release.
+    /// World-readable: units, balancer configuration and packages. Also source files inside a
+    /// private directory, because their modes become the release's modes.
     Public,
-    /// Everybody writes. Only for a volume, which nobody but root reaches from outside of its containers.
+    /// World-writable. Only for a volume, which outside its containers only root can reach.
     Shared,
 }
 
 impl FileAccess {
-    /// Returns the mode of a file.
     pub const fn file_mode(self) -> u32 {
         self.directory_mode() & 0o666
     }
 
-    /// Returns the mode of a directory.
     pub const fn directory_mode(self) -> u32 {
         match self {
             Self::Private => 0o700,
@@ -41,12 +42,13 @@ impl FileAccess {
         }
     }
 
-    /// Makes a directory, which must not exist yet.
+    /// Creates a directory, and fails if it exists.
     pub fn create_new_directory(self, path: impl AsRef<Path>) -> io::Result<()> {
         create_directory_with_mode(path.as_ref(), self.directory_mode())
     }
 
-    /// Makes a directory, unless it exists. Missing parents are public, because they may be parents of other things, too.
+    /// Creates a directory unless it exists. Missing parents are created as public, because they
+    /// may come to hold other things too.
     pub fn ensure_directory(self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
         if path.as_os_str().is_empty() || path.is_dir() {
@@ -59,22 +61,22 @@ impl FileAccess {
         }
     }
 
-    /// Makes a file, which must not exist yet. This follows no link.
+    /// Creates a file, and fails if it exists. Never follows a symlink.
     pub fn create_new_file(self, path: impl AsRef<Path>) -> io::Result<File> {
         self.open(File::options().write(true).create_new(true), path.as_ref())
     }
 
-    /// Makes a file, or empties it.
+    /// Creates a file, or truncates an existing one.
     pub fn create_file(self, path: impl AsRef<Path>) -> io::Result<File> {
         self.open(File::options().write(true).create(true).truncate(true), path.as_ref())
     }
 
-    /// Opens a file to read, write or lock it, and makes it if it is missing.
+    /// Opens a file for reading, writing or locking, and creates it if it is missing.
     pub fn open_or_create(self, path: impl AsRef<Path>) -> io::Result<File> {
         self.open(File::options().read(true).write(true).create(true), path.as_ref())
     }
 
-    /// Like [`Self::open_or_create`], for writes at the end.
+    /// Opens a file for appending, and creates it if it is missing.
     pub fn open_for_append(self, path: impl AsRef<Path>) -> io::Result<File> {
         self.open(File::options().append(true).create(true), path.as_ref())
     }
@@ -84,11 +86,12 @@ impl FileAccess {
         self.create_file(path)?.write_all(bytes.as_ref())
     }
 
-    /// Opens a file with these options, and gives it the mode. An earlier version may have made it with another one.
+    /// Opens a file and sets its mode, because an earlier version of baton may have created it with
+    /// a different one.
     pub fn open(self, options: &mut OpenOptions, path: &Path) -> io::Result<File> {
         let file = options.mode(self.file_mode()).open(path)?;
         let metadata = file.metadata()?;
-        // A person may have named a device, such as /dev/stdout.
+        // The user may have named a device, such as /dev/stdout, whose mode must not change.
         if metadata.is_file() && metadata.permissions().mode() & 0o777 != self.file_mode() {
             ignore_unsupported_modes(
                 file.set_permissions(Permissions::from_mode(self.file_mode())),
@@ -105,7 +108,8 @@ impl FileAccess {
         ))
     }
 
-    /// Takes all further rights from an existing directory. Writes nothing if it has none.
+    /// Removes from an existing directory all permissions that this mode does not grant. Writes
+    /// nothing if there are none.
     pub fn restrict_directory(self, path: &Path) -> io::Result<()> {
         let (mode, allowed) =
             (fs::metadata(path)?.permissions().mode() & 0o7777, self.directory_mode());
@@ -116,32 +120,36 @@ impl FileAccess {
     }
 }
 
-/// Makes a directory with the mode that a release gives to it.
+/// Creates a directory with the mode that a release specifies.
 pub fn create_directory_with_mode(path: &Path, mode: u32) -> io::Result<()> {
     DirBuilder::new().mode(mode).create(path)?;
     let made = path.symlink_metadata()?.permissions().mode() & 0o7777;
     if made & mode == mode {
         return Ok(());
     }
-    // The umask has taken bits away. The owner of the parent could have put a link in the place of the directory.
+    // The umask has cleared some bits. Set them through a handle, because the parent's owner could
+    // have replaced the directory with a symlink.
     let directory =
         File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)?;
     ignore_unsupported_modes(directory.set_permissions(Permissions::from_mode(made | mode)))
 }
 
-/// Makes a private directory below an open one, with one system call. A umask could only take rights from its owner.
+/// Creates a private directory relative to an open one. One system call suffices, because a umask
+/// could only clear the owner's bits.
 pub fn create_directory_at(directory: &File, path: &Path) -> io::Result<()> {
     Ok(mkdirat(directory, path, Mode::RWXU)?)
 }
 
-/// Makes a file below an open directory, with the mode that a release gives to it. It must not exist yet.
+/// Creates a file relative to an open directory, with the mode that a release specifies. Fails if
+/// the file exists.
 pub fn create_file_at(directory: &File, path: &Path, mode: u32) -> io::Result<File> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let file = File::from(openat(directory, path, flags, Mode::RUSR | Mode::WUSR)?);
     file.set_permissions(Permissions::from_mode(mode)).map(|()| file)
 }
 
-/// Accepts the refusal of a file system that has no modes, such as that of a USB stick or of Windows.
+/// Ignores the error of a file system without Unix modes, such as on a USB stick or a Windows
+/// drive.
 fn ignore_unsupported_modes(changed: io::Result<()>) -> io::Result<()> {
     match changed {
         Err(error)
@@ -153,13 +161,13 @@ fn ignore_unsupported_modes(changed: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Makes a private directory in `parent`, which vanishes when it is dropped.
+/// Creates a private directory in `parent` that is deleted on drop.
 pub fn temporary_directory(parent: impl AsRef<Path>, prefix: &str) -> io::Result<TempDir> {
     let mode = Permissions::from_mode(FileAccess::Private.directory_mode());
     tempfile::Builder::new().prefix(prefix).permissions(mode).tempdir_in(parent)
 }
 
-/// Makes a private file in `parent`, which vanishes when it is dropped.
+/// Creates a private file in `parent` that is deleted on drop.
 pub fn temporary_file(parent: impl AsRef<Path>, prefix: &str) -> io::Result<NamedTempFile> {
     let mode = Permissions::from_mode(FileAccess::Private.file_mode());
     tempfile::Builder::new().prefix(prefix).permissions(mode).tempfile_in(parent)
@@ -176,7 +184,7 @@ mod tests {
 
     #[test]
     fn modes_are_the_same_under_each_umask() {
-        // Each test has a process of its own.
+        // Changing the umask is safe, because each test runs in its own process.
         for umask in [0o000, 0o077, 0o022] {
             rustix::process::umask(umask.into());
             let root = temporary_directory(std::env::temp_dir(), "modes-").unwrap();

@@ -1,4 +1,4 @@
-//! Docker and podman, by the commands that they have in common.
+//! Runs a container engine, Docker or podman, through the commands that both support.
 
 use crate::access::FileAccess;
 use std::fmt;
@@ -10,46 +10,41 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// Directories in which packages install an engine.
+/// Directories in which packages install an engine. They are searched after `PATH`.
 const INSTALL_DIRECTORIES: [&str; 3] = ["/usr/local/bin", "/usr/bin", "/snap/bin"];
 
-/// Program to which the commands of all snaps are links.
+/// The command of every snap is a symlink to this binary.
 const SNAP_BINARY: &str = "snap";
 
-/// Time limit for an answer. An engine that has just started stops its old containers first.
+/// Generous, because an engine that has just started first stops its old containers.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Time limit for loading or saving an image: enough for 20 GiB on a slow disk.
+/// Enough to load or save 20 GiB on a slow disk.
 const IMAGE_COPY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// Configuration of the system's containerd, and the bytes of it that are read.
 const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
 const CONTAINERD_CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Program that runs containers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ContainerEngine {
     /// Docker, whose client talks to a daemon.
     Docker,
-    /// podman.
     Podman,
 }
 
 impl ContainerEngine {
-    /// All engines.
     pub const ALL: [Self; 2] = [Self::Docker, Self::Podman];
 
-    /// Returns the full path of the client. A bare name could be that of a file in a release.
-    ///
-    /// # Errors
-    /// The engine is not installed.
+    /// Returns the absolute path of the engine's client, or an error if it is not installed. A bare
+    /// name could resolve to a file in a release.
     pub fn executable(self) -> Result<PathBuf, String> {
         let search_path = std::env::var_os("PATH").unwrap_or_default();
         let directories =
             std::env::split_paths(&search_path).chain(INSTALL_DIRECTORIES.map(PathBuf::from));
         let paths = directories.map(|directory| directory.join(self.to_string()));
-        // Ubuntu's installer offers Docker as a snap, which stays when a package is added.
+        // Prefer a package to a snap: Ubuntu's installer offers Docker as a snap, which stays when
+        // the package is installed too.
         let found = paths.filter(|path| path.is_absolute() && path.is_file());
         found.min_by_key(|path| is_snap(path)).ok_or_else(|| format!("{self} is not installed"))
     }
@@ -64,30 +59,23 @@ impl ContainerEngine {
         })
     }
 
-    /// Runs a short command, and returns its output.
-    ///
-    /// # Errors
-    /// The command has failed, for the reason that the engine gives.
+    /// Runs a short command and returns its output. On failure, the error is the engine's own
+    /// message.
     pub async fn query(self, arguments: &[&str]) -> Result<String, String> {
         self.run(arguments, (Stdio::null(), Stdio::piped()), COMMAND_TIMEOUT).await
     }
 
-    /// Stops a container, which takes as long as the container's own `stop_timeout` allows.
-    ///
-    /// # Errors
-    /// As [`ContainerEngine::query`].
+    /// Stops a container. Has no timeout, because the container's own `stop_timeout` limits the
+    /// wait.
     pub async fn stop(self, container: &str) -> Result<(), String> {
         self.run(&["stop", container], (Stdio::null(), Stdio::null()), Duration::MAX)
             .await
             .map(drop)
     }
 
-    /// Writes an image to an archive.
-    ///
-    /// # Errors
-    /// As [`ContainerEngine::query`].
+    /// Writes an image to a tar archive.
     pub async fn save(self, image: &str, archive: &Path) -> Result<(), String> {
-        // Through a pipe, because a snap has a /var/tmp of its own.
+        // Use a pipe, because a snap has a private /var/tmp.
         let write_error = |error: std::io::Error| format!("{}: {error}", archive.display());
         let mut file = FileAccess::Private.create_file(archive).map_err(write_error)?;
         let (mut bytes, pipe) = std::io::pipe().map_err(write_error)?;
@@ -95,7 +83,7 @@ impl ContainerEngine {
         let saved = self
             .run(&["save", "--", image], (Stdio::null(), pipe.into()), IMAGE_COPY_TIMEOUT)
             .await;
-        // A full disk closes the pipe, and is the cause if the engine fails, too.
+        // Check the copy first: a full disk closes the pipe, which makes the engine fail too.
         copied.await.map_err(|error| error.to_string())?.map_err(write_error)?;
         saved.map(drop)
     }
@@ -155,8 +143,8 @@ fn is_snap(executable: &Path) -> bool {
     executable.canonicalize().is_ok_and(|path| path.ends_with(SNAP_BINARY))
 }
 
-/// With the image store of containerd, the default since Docker 29, the images are in the directory of containerd. That lies below
-/// Docker's only if Docker has started containerd itself.
+/// With the containerd image store, the default since Docker 29, images are in containerd's
+/// directory. That directory is inside Docker's only if Docker started containerd itself.
 fn docker_storage(info: &str, containerd_config: &str) -> PathBuf {
     let (root, driver) = info.split_once('\n').unwrap_or((info, ""));
     if !driver.contains("io.containerd.snapshotter")

@@ -1,4 +1,4 @@
-//! Errors of a directory that is to be released, and of the store. Each one says where it happened and why.
+//! Errors of the release store, and of a source: a directory or file that is to become a release.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,31 +9,20 @@ use baton_release::header::HeaderError;
 use baton_release::manifest::ManifestError;
 use baton_spec::service::{MINIMAL_FILE, SpecError};
 
-/// Reason why the store could not do what it was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The system call failed.
     #[error("{path}: cannot {action}: {cause}", path = .path.display())]
-    Io {
-        /// Operation that failed.
-        action: &'static str,
-        /// Path.
-        path: PathBuf,
-        /// System error.
-        cause: io::Error,
-    },
-    /// The data directory is in use.
+    Io { action: &'static str, path: PathBuf, cause: io::Error },
     #[error("{}: another baton has this data directory open", .0.display())]
     InUse(PathBuf),
-    /// The disk has failed to take bytes that were written earlier. Nobody knows which ones.
+    /// The disk failed to persist earlier writes, and it is unknown which ones.
     #[error("{path}: the disk has lost a write: {cause}", path = .path.display())]
     LostWrite {
         /// Directory of the release's files.
         path: PathBuf,
-        /// System error.
         cause: io::Error,
     },
-    /// The caller has ended the work.
+    /// The caller canceled the operation.
     #[error("interrupted")]
     Interrupted,
     /// There is not enough room for a release.
@@ -51,61 +40,38 @@ pub enum StoreError {
     Unknown(ReleaseId),
     /// The release is not complete yet.
     #[error("release {} is not staged: {missing} chunks are missing", .release.short())]
-    NotStaged {
-        /// The release.
-        release: ReleaseId,
-        /// Chunks that are still missing.
-        missing: u32,
-    },
+    NotStaged { release: ReleaseId, missing: u32 },
     /// The manifest of the release is not complete yet.
     #[error("release {} has no manifest yet", .0.short())]
     NoManifest(ReleaseId),
     /// The release has no chunk of that number, or not on this host.
     #[error("release {} has no chunk {index} here", .release.short())]
-    NoChunk {
-        /// The release.
-        release: ReleaseId,
-        /// Number of the requested chunk.
-        index: u32,
-    },
-    /// Bytes from elsewhere do not match the chunk. Nothing was written.
+    NoChunk { release: ReleaseId, index: u32 },
+    /// Received bytes do not match the chunk's hash. Nothing was written.
     #[error("the bytes for chunk {index} of release {} do not match its hash", .release.short())]
     ChunkHashMismatch {
-        /// The release.
         release: ReleaseId,
-        /// Number of the chunk that they were sent as.
+        /// Index of the chunk that the bytes were sent for.
         index: u32,
     },
     /// Bytes on this disk have changed since they were written.
     #[error("{path}: the bytes from {offset} on have changed on the disk", path = .path.display())]
     Corrupted {
-        /// The file.
         path: PathBuf,
         /// Offset at which the chunk starts.
         offset: u64,
     },
     /// A header cannot be used.
     #[error("release {}: {cause}", .release.short())]
-    Header {
-        /// The release.
-        release: ReleaseId,
-        /// Reason.
-        cause: HeaderError,
-    },
-    /// A manifest is refused.
+    Header { release: ReleaseId, cause: HeaderError },
+    /// The manifest is invalid.
     #[error("release {}: {cause}", .release.short())]
-    Manifest {
-        /// The release.
-        release: ReleaseId,
-        /// Reason.
-        cause: ManifestError,
-    },
+    Manifest { release: ReleaseId, cause: ManifestError },
     /// A directory cannot become a release.
     #[error("{path}: {cause}", path = .path.display())]
     Source {
-        /// Path that is to blame.
+        /// Path that caused the error.
         path: PathBuf,
-        /// Reason.
         cause: SourceError,
     },
 }
@@ -113,39 +79,35 @@ pub enum StoreError {
 /// Reason why a directory cannot become a release.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// The path is not that of a directory.
     #[error("is not a directory")]
     NotADirectory,
     /// The file was not written by `baton release sign`.
     #[error("is neither a directory nor a release file of `baton release sign`")]
     NoReleaseFile,
-    /// The release file is not complete.
     #[error("ends too early; copy the file again")]
     Truncated,
     /// The release file leaves out chunks that this host no longer has in an older release.
     #[error("lacks chunks that were here before; deploy again")]
     Incomplete,
-    /// The directory has no files.
     #[error("is empty: there is nothing to release")]
     Empty,
-    /// A release of files has none but its definition.
+    /// A static release (`[files]`) contains nothing but its `baton.toml`.
     #[error(
         "has [files], and no file but baton.toml: this release would empty the site. Has the build failed?"
     )]
     NoFiles,
-    /// A name is not UTF-8 text, which not every host would show alike.
+    /// A name is not UTF-8, so hosts could display it differently.
     #[error("has a name that is not UTF-8")]
     NotUtf8,
-    /// An entry is no file, directory or link.
+    /// An entry is not a file, directory or symlink.
     #[error("is a {0}; a release has only files, directories and links")]
     SpecialFile(&'static str),
-    /// The directory holds the store, so a release of it would hold every release before it.
+    /// The directory contains the store, so its release would contain all earlier releases.
     #[error("holds baton's own data directory")]
     ContainsStore,
-    /// There are more entries than allowed.
     #[error("has more than {0} entries")]
     TooManyEntries(usize),
-    /// The `baton.toml` is a link to a file elsewhere, or no file.
+    /// The `baton.toml` is a symlink out of the directory, or is not a regular file.
     #[error("is not a file of this directory")]
     SpecNotInDirectory,
     /// The directory changed while it was copied.
@@ -157,13 +119,13 @@ pub enum SourceError {
     /// The tree as a whole cannot be a release.
     #[error(transparent)]
     Tree(#[from] ManifestError),
-    /// The `baton.toml` is refused.
+    /// The `baton.toml` is invalid.
     #[error(transparent)]
     Spec(#[from] SpecError),
     /// A pattern of `exclude` is not valid.
     #[error("exclude: {0}")]
     Pattern(String),
-    /// `exclude` covers the program that `baton.toml` names.
+    /// `exclude` matches the executable that `baton.toml` starts.
     #[error("is started by baton.toml, and left out by its `exclude`")]
     Excluded,
     /// No `baton.toml` says how the service is run.
@@ -177,20 +139,18 @@ pub enum SourceError {
         "has a baton.toml with [container], but no image: add --image shop:v2, or save it there as image.tar. To let a server build the dockerfile of [build], add --build"
     )]
     NoImage,
-    /// The program that `baton.toml` names does not exist.
+    /// The executable that `baton.toml` starts does not exist.
     #[error(
         "is missing, but run.command in baton.toml starts it. If its [build] makes the program: baton deploy DIRECTORY --build"
     )]
     NoExecutable,
-    /// The program that `baton.toml` names is not a file that can be run.
     #[error("is not executable, but run.command in baton.toml starts it: chmod +x")]
     NotExecutable,
-    /// The first word of a command has spaces, and is no file.
+    /// The first element of a command contains spaces, and names no file.
     #[error(
         "is no program. In baton.toml, give each word of a command its own quotes, such as [\"sleep\", \"100\"]"
     )]
     UnsplitCommand,
-    /// A script cannot start because of its line ends.
     #[error(
         "has the line ends of Windows, with which Linux cannot start a script. Save it with LF, or run dos2unix on it"
     )]
@@ -202,16 +162,11 @@ pub enum SourceError {
     #[error(
         "{service} {version} exists with other contents; choose another --version (for a release file, when you sign it)"
     )]
-    VersionTaken {
-        /// The service.
-        service: ServiceName,
-        /// The version.
-        version: Version,
-    },
+    VersionTaken { service: ServiceName, version: Version },
 }
 
 impl StoreError {
-    /// Returns the missing bytes if the disk is full, as far as they are known.
+    /// If the disk is full, returns how many more bytes are needed, or 1 if the amount is unknown.
     pub fn missing_bytes(&self) -> Option<u64> {
         match self {
             Self::NoSpace { needed, available, .. } => {
@@ -243,7 +198,7 @@ impl<T, E: Into<io::Error>> IoContext<T> for Result<T, E> {
     }
 }
 
-/// Returns a path in the tree of a release.
+/// Returns the path of `path` inside a release's `tree`.
 pub fn path_in_tree(tree: &Path, path: &SafePath) -> PathBuf {
     tree.join(path.as_str())
 }

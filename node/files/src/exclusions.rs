@@ -1,4 +1,4 @@
-//! Paths that the key `exclude` of a directory's `baton.toml` keeps out of its release.
+//! The `exclude` patterns in a directory's `baton.toml`, which keep paths out of its release.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use super::runnable::load_service_file;
 use crate::error::{SourceError, StoreError};
 use crate::runnable::SERVICE_FILE;
 
-/// Patterns of one directory, with the rules of `.gitignore`.
+/// Patterns follow the rules of `.gitignore`.
 #[derive(Debug)]
 pub struct Exclusions(Gitignore);
 
@@ -20,31 +20,29 @@ impl Default for Exclusions {
 }
 
 impl Exclusions {
-    /// Reads the patterns of a directory.
-    ///
-    /// # Errors
-    /// Its `baton.toml` or one of the patterns is refused.
+    /// Reads the patterns from the `baton.toml` in `source`.
     pub fn load(source: &Path) -> Result<Self, StoreError> {
         let invalid_pattern = |error: ignore::Error| {
             StoreError::source(source.join(SERVICE_FILE), SourceError::Pattern(error.to_string()))
         };
         let mut patterns = GitignoreBuilder::new("");
         for pattern in load_service_file(source)?.exclude {
-            // People also write `./tests`, which matches nothing in git.
+            // Admins also write `./tests`, which would match nothing in a `.gitignore`.
             let pattern = pattern.strip_prefix("./").map_or(pattern.clone(), |it| format!("/{it}"));
             patterns.add_line(None, &pattern).map_err(invalid_pattern)?;
         }
         patterns.build().map(Self).map_err(invalid_pattern)
     }
 
-    /// Returns whether a path below the directory is left out, given that its parent is not. `baton.toml` and the runtimes never are.
+    /// Returns whether a relative path is excluded, assuming that its parent is not. `baton.toml`
+    /// and the runtimes are never excluded.
     pub fn excludes(&self, path: &Path, is_directory: bool) -> bool {
         path != Path::new(SERVICE_FILE)
             && !path.starts_with(runtime::DIRECTORY)
             && self.0.matched(path, is_directory).is_ignore()
     }
 
-    /// Returns whether a file is left out, alone or with one of its directories.
+    /// Returns whether a file is excluded, itself or through one of its parent directories.
     pub fn excludes_file(&self, path: &Path) -> bool {
         let mut parents = path.ancestors().skip(1).filter(|it| !it.as_os_str().is_empty());
         self.excludes(path, false) || parents.any(|parent| self.excludes(parent, true))

@@ -1,4 +1,5 @@
-//! Comparison of files, and the one way to replace a file. After a crash, the file has either the old or the new bytes.
+//! Atomic file replacement, which all of baton uses: after a crash, a file has either its old or
+//! its new content. Also has helpers that compare files, resolve symlinks and read secrets.
 
 use crate::access::FileAccess;
 use std::ffi::OsString;
@@ -7,19 +8,17 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-/// Bytes that are compared at a time.
 const COMPARE_BLOCK_BYTES: usize = 64 * 1024;
 
-/// Links that one path may lead through, as in the kernel.
+/// Maximum number of symlinks in one path. The kernel has the same limit.
 pub const LINKS_MAX: u32 = 40;
 
-/// Bytes of a token, a key or a password.
 const SECRET_BYTES_MAX: u64 = 64 * 1024;
 
-/// Reads a token, a key or a password, without a byte order mark and the white space at its end.
+/// Reads a token, key or password, and strips a byte order mark and trailing whitespace.
 ///
 /// # Errors
-/// The input is too long for one, or no text in UTF-8.
+/// The input is longer than [`SECRET_BYTES_MAX`], or is not UTF-8.
 pub fn read_secret(input: impl io::Read) -> io::Result<String> {
     let mut bytes = Vec::new();
     if input.take(SECRET_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > SECRET_BYTES_MAX {
@@ -48,7 +47,8 @@ pub fn has_same_bytes(a: &Path, b: &Path) -> io::Result<bool> {
     }
 }
 
-/// Returns the path to which the links at `path` lead, also if no file is there yet. Another user's link could lead root to replace any file.
+/// Resolves the symlinks at `path`, even if the target does not exist yet. Rejects another user's
+/// symlink, which could trick root into replacing any file.
 pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
@@ -64,17 +64,17 @@ pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
     Err(rustix::io::Errno::LOOP.into())
 }
 
-/// Way in which a file is replaced. Readers, and a process that is killed, leave either the old or the new bytes.
+/// Options for replacing a file atomically. Readers see either the old or the new content, even if
+/// the writer is killed.
 #[derive(Clone, Copy)]
 pub struct AtomicWriter {
-    /// Mode of the new file; `None` for the owner and the mode of the old one.
+    /// Mode of the new file. `None` keeps the old file's owner and mode.
     pub access: Option<FileAccess>,
-    /// Whether the new bytes must outlast a power cut. Without that, the file can be empty after one.
+    /// Whether the new content must survive a power cut. Otherwise the file can be empty after one.
     pub is_durable: bool,
 }
 
-/// Change of the disk during a replacement, for the store's simulation of power cuts.
-#[allow(missing_docs)]
+/// One disk operation of a replacement. The store's simulation of power cuts observes these.
 pub enum ReplaceStep<'a> {
     Removed(&'a Path),
     Written(&'a Path),
@@ -83,20 +83,21 @@ pub enum ReplaceStep<'a> {
 }
 
 impl AtomicWriter {
-    /// Replacement of a person's file.
+    /// Durable, and keeps the owner and the mode. For files that belong to an admin.
     pub const KEEP_PERMISSIONS: Self = Self { access: None, is_durable: true };
 
-    /// Returns the durable replacement by a file with this mode.
+    /// Returns a durable writer that gives the file this mode.
     pub const fn durable(access: FileAccess) -> Self {
         Self { access: Some(access), is_durable: true }
     }
 
-    /// Gives `file` these bytes, or creates it.
+    /// Replaces or creates `file`.
     pub fn write(self, file: &Path, bytes: &[u8]) -> io::Result<()> {
         self.write_checked(file, bytes, |_| Ok(()), |_| {})
     }
 
-    /// Like [`Self::write`], if `check` accepts the new file, which lies beside the old one until then. `on_step` gets each step.
+    /// Like [`Self::write`], but first passes the temporary file, which lies next to `file`, to
+    /// `check`. Reports each disk operation to the last argument.
     pub fn write_checked(
         self,
         file: &Path,
@@ -107,7 +108,8 @@ impl AtomicWriter {
         let mut new = OsString::from(file);
         new.push(".baton-new");
         let new = Path::new(&new);
-        // The directory may belong to another user. Only a new file is sure not to be a link to some other file.
+        // The directory may belong to another user, who could have put a symlink here. Only a newly
+        // created file is safe to write.
         match std::fs::remove_file(new) {
             Ok(()) => on_step(ReplaceStep::Removed(new)),
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -138,11 +140,12 @@ impl AtomicWriter {
     }
 }
 
-/// Gives a new file the owner and the mode of an old one; if there is none, a mode for all readers.
+/// Copies the owner and the mode of `old`. If `old` does not exist, makes `new` world-readable.
 fn copy_owner_and_mode(new: &File, old: &Path) -> io::Result<()> {
     let old = std::fs::metadata(old).ok();
     if let Some(old) = &old {
-        // A service may read its file by its group. Only root can give a file away, so for other users this is an attempt.
+        // A service may read the file through its group. Only root can change the owner, so a
+        // failure is ignored.
         let _ = std::os::unix::fs::fchown(new, Some(old.uid()), Some(old.gid()));
     }
     new.set_permissions(
@@ -150,12 +153,13 @@ fn copy_owner_and_mode(new: &File, old: &Path) -> io::Result<()> {
     )
 }
 
-/// Replaces the text of a person's file, or creates it.
+/// Replaces or creates a text file that belongs to an admin, and keeps its owner and mode.
 pub fn replace(file: &Path, text: &str) -> io::Result<()> {
     AtomicWriter::KEEP_PERMISSIONS.write(file, &super::text_file::encode(text))
 }
 
-/// Replaces a file by one that nobody but its owner can read at any moment. A missing directory is made in the same way.
+/// Replaces a file with one that only its owner can ever read. A missing parent directory is
+/// created as private too.
 pub fn replace_private(file: &Path, text: &str) -> io::Result<()> {
     FileAccess::Private.ensure_directory(file.parent().unwrap_or(file))?;
     AtomicWriter::durable(FileAccess::Private).write(file, text.as_bytes())

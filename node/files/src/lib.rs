@@ -1,9 +1,13 @@
-//! Files on any Unix machine: their modes, their replacement, and the directories and images that become releases.
+//! File handling that works on any Unix machine: permissions, atomic replacement, and the
+//! directories and container images that become releases.
 //!
-//! * [`access`]: makes all files and directories; [`file`]: replaces them; [`remove`]: deletes trees, never across a [`mount`]
-//! * [`text_file`]: reads them as people save them; [`paths`]: usual places
-//! * [`walk`]: lists a directory that is to be released, with its [`exclusions`] and [`stamp`]s; [`runnable`]: checks it against its `baton.toml`
-//! * [`image`]: a container's image as files, and its [`engine`]; [`error`]: what goes wrong with all these
+//! - [`access`] creates all files and directories, [`file`] replaces files, and [`remove`] deletes
+//!   trees without crossing a [`mount`].
+//! - [`text_file`] reads text files that admins have edited, and [`paths`] has the default paths.
+//! - [`walk`] lists a directory that is to be released, using its [`exclusions`] and [`stamp`]s.
+//!   [`runnable`] checks it against its `baton.toml`.
+//! - [`image`] stores a container image as files, and [`engine`] runs Docker or podman.
+//! - [`error`] has the error types.
 
 pub mod access;
 pub mod engine;

@@ -1,13 +1,11 @@
-//! Mount on which a file lies.
+//! Identifies the mount that a file is on.
 
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 
-/// Returns the number of the mount of an open file. A bind mount has the device of its source, so the device does not tell.
-///
-/// # Errors
-/// The kernel does not name it.
+/// Returns the mount id of an open file. The device number is not enough, because a bind mount has
+/// the device of its source.
 #[cfg(target_os = "linux")]
 pub fn id(file: &File) -> io::Result<u64> {
     use std::os::fd::AsRawFd as _;
@@ -18,22 +16,21 @@ pub fn id(file: &File) -> io::Result<u64> {
     if let Some(known) = known.filter(|found| found.stx_mask & StatxFlags::MNT_ID.bits() != 0) {
         return Ok(known.stx_mnt_id);
     }
-    // Before Linux 5.8, only this slower way tells it.
+    // Before Linux 5.8, `statx` has no mount id, and only the slower /proc has it.
     let fdinfo = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
     let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
     id.ok_or_else(|| io::Error::other("the kernel does not name the mount of a file"))
 }
 
-/// Returns the device of an open file, which stands for its mount on systems without bind mounts.
-///
-/// # Errors
-/// The file cannot be examined.
+/// Returns the device number of an open file, which identifies its mount on systems without bind
+/// mounts.
 #[cfg(not(target_os = "linux"))]
 pub fn id(file: &File) -> io::Result<u64> {
     Ok(std::os::unix::fs::MetadataExt::dev(&file.metadata()?))
 }
 
-/// Returns whether an entry of a directory is known to be a mount point. Linux tells that from version 5.8 on.
+/// Returns whether a directory entry is known to be a mount point. Always `false` before Linux 5.8,
+/// and on other systems.
 pub fn is_mount_point(directory: &File, name: &OsStr) -> bool {
     #[cfg(target_os = "linux")]
     {

@@ -1,20 +1,21 @@
-//! Work over many files on a few threads.
+//! Runs file operations in parallel on a few threads.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::thread;
 
-/// Largest number of threads. Beyond a few, the disk is the limit, and the services on the host need the rest.
+/// Beyond a few threads the disk is the bottleneck, and the services on the host need the other
+/// cores.
 const THREADS_MAX: usize = 4;
 
-/// Number of times that a thread takes new work. With more, the threads end closer together.
+/// More batches balance the load better, so that the threads finish closer together.
 const BATCHES_PER_THREAD: usize = 32;
 
-/// Number of threads. Asking for that of the processors reads several files.
+/// Cached, because `available_parallelism` reads several files.
 static THREADS: LazyLock<usize> =
     LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX));
 
-/// Does `work` for each item, like [`map_indices`].
+/// Like [`map_indices`], over the items of a slice.
 pub fn map_items<I: Sync, T: Send, E: Send>(
     items: &[I],
     work: impl Fn(&I) -> Result<T, E> + Sync,
@@ -23,14 +24,15 @@ pub fn map_items<I: Sync, T: Send, E: Send>(
     Ok(results.into_iter().flatten().collect())
 }
 
-/// Does `work` for each of the numbers below `count`, and returns the results in their order. Stops at the
+/// Calls `work` for each index in `0..count`, and returns the results in index order. Stops at the
 /// first error.
 pub fn map_indices<T: Send, E: Send>(
     count: usize,
     work: impl Fn(usize) -> Result<T, E> + Sync,
 ) -> Result<Vec<T>, E> {
     let threads = THREADS.min(count);
-    // Each thread takes a run of neighbors. Threads that create files in the same directory would wait for each other.
+    // Each thread takes a batch of adjacent items, because threads that create files in the same
+    // directory would block each other.
     let batch_size = (count / (*THREADS * BATCHES_PER_THREAD)).max(1);
     let next = AtomicUsize::new(0);
     let done = Mutex::new((Vec::new(), None));
@@ -66,7 +68,7 @@ pub fn map_indices<T: Send, E: Send>(
     Ok(results.into_iter().flat_map(|(_, values)| values).collect())
 }
 
-/// Visits a tree, one level after the other. `visit` returns the children of an item, and its result.
+/// Walks a tree breadth-first. `visit` returns an item's children and its result.
 pub fn walk_breadth_first<I: Send + Sync, T: Send, E: Send>(
     top: I,
     visit: impl Fn(&I) -> Result<(Vec<I>, T), E> + Sync,

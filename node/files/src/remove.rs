@@ -1,6 +1,8 @@
-//! Removal of trees. baton deletes only what it has created, so all removals go through this file.
+//! Removes directory trees. baton must delete only what it has created, so all removals go through
+//! this module.
 //!
-//! None of them follows a link below the given path, or enters a mount: both lead to files that somebody else has put there.
+//! A removal never follows a symlink below the given path, and never enters a mount: both lead to
+//! files that somebody else has put there.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -14,21 +16,22 @@ use rustix::io::Errno;
 
 use crate::mount;
 
-/// Entries of a directory, split by who has made them. The paths begin at that directory.
+/// Entries of a directory, split by whether a given user created them. Paths are relative to the
+/// directory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct EntriesByOwner {
-    /// Highest entries that the user has made, with all that is in them.
+    /// Topmost entries that the user created, including everything in them.
     pub owned: Vec<PathBuf>,
-    /// Entries of others, apart from directories that only lead to further ones.
+    /// Entries of other users. Directories that merely contain such entries are not listed.
     pub foreign: Vec<PathBuf>,
-    /// Mount points.
     pub mounts: Vec<PathBuf>,
 }
 
-/// Removes whatever is at a path. A missing one is no error.
+/// Removes a file or a whole tree. A missing path is not an error.
 ///
 /// # Errors
-/// An entry cannot be removed. A mount point stays with its contents, and is reported after all else is gone.
+/// An entry cannot be removed. A mount point is left with its contents, and is reported after
+/// everything else is removed.
 pub fn tree(path: impl AsRef<Path>) -> io::Result<()> {
     let path = path.as_ref();
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
@@ -46,18 +49,13 @@ pub fn tree(path: impl AsRef<Path>) -> io::Result<()> {
     }
 }
 
-/// Removes what `user` has made in a directory, which may be a link or a mount itself. Returns what stays.
-///
-/// # Errors
-/// An entry cannot be removed.
+/// Removes the entries that `user` created in `directory`, and returns what is left. `directory`
+/// itself may be a symlink or a mount.
 pub fn owned_by(directory: &Path, user: u32) -> io::Result<EntriesByOwner> {
     Ok(EntriesByOwner { owned: Vec::new(), ..sweep(directory, user, SweepMode::Remove)? })
 }
 
-/// Finds out what [`owned_by`] would remove.
-///
-/// # Errors
-/// An entry cannot be read.
+/// Lists what [`owned_by`] would remove and leave, without removing anything.
 pub fn list_by_owner(directory: &Path, user: u32) -> io::Result<EntriesByOwner> {
     sweep(directory, user, SweepMode::List)
 }
@@ -82,10 +80,10 @@ enum SweepMode {
     Remove,
 }
 
-/// Walk through one tree by open directories, so that no path can change under it.
+/// Walks one tree through open directory handles, so that nobody can swap a path during the walk.
 struct Sweep {
     mount: u64,
-    /// User whose entries go; `None` for those of everybody.
+    /// Only this user's entries are removed. `None` removes all entries.
     user: Option<u32>,
     mode: SweepMode,
     found: EntriesByOwner,
@@ -96,7 +94,7 @@ impl Sweep {
         Ok(Self { mount: mount::id(top)?, user, mode, found: EntriesByOwner::default() })
     }
 
-    /// Returns whether all entries of a directory go.
+    /// Returns whether all entries of the directory are removed, or would be.
     fn visit_entries(&mut self, directory: &File, path: &Path) -> io::Result<bool> {
         let mut entries = Vec::<(OsString, FileType)>::new();
         for entry in Dir::read_from(directory)? {
@@ -118,7 +116,8 @@ impl Sweep {
         Ok(all_removed)
     }
 
-    /// Returns whether an entry goes as a whole. Another process may be removing the same tree.
+    /// Returns whether the whole entry is removed, or would be. A missing entry counts as removed,
+    /// because another process may be removing the same tree.
     fn visit(&mut self, parent: &File, path: &Path, kind: Option<FileType>) -> io::Result<bool> {
         match self.visit_existing(parent, path, kind) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
@@ -143,7 +142,8 @@ impl Sweep {
             (_, user) => {
                 let (found, parent_metadata) =
                     (statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?, parent.metadata()?);
-                // In a directory that the user cannot write, an admin has given the entry to that user, such as a key for ssh.
+                // If the user cannot write to the parent, the user did not create the entry: an
+                // admin has handed it over, such as an SSH key.
                 let is_owned = |user| {
                     found.st_uid == user
                         && (parent_metadata.uid() == user || parent_metadata.mode() & 0o022 != 0)

@@ -1,4 +1,5 @@
-//! Reading of a directory's `baton.toml`, and the check whether a service can be run by it.
+//! Reads a directory's `baton.toml`, and checks that the service it defines can be started from
+//! that directory.
 
 use std::fs;
 use std::io;
@@ -21,17 +22,16 @@ use crate::walk::GIT_DIR;
 /// Name of the service definition at the root of a release.
 pub const SERVICE_FILE: &str = "baton.toml";
 
-/// Mode bits that let somebody run a file.
 const EXECUTE_BITS: u32 = 0o111;
 
-/// Refuses a directory from which no service could be started, before any server is taken out of service for
-/// it. Returns the service that `baton.toml` names.
+/// Rejects a directory from which the service could not start, before any server is taken out of
+/// service for it. Returns the service that `baton.toml` names.
 ///
-/// `has_unit`: a systemd unit may start the service, so that the release needs no command.
+/// `has_unit` says that a systemd unit may start the service, so the release needs no command.
 ///
 /// # Errors
-/// There is no `baton.toml`, or it does not say how the service is run, or the program that it names is
-/// missing in the directory or cannot be run.
+/// `baton.toml` is missing or does not say how to run the service, or an executable that it names
+/// is missing from the directory or cannot be run.
 pub fn check_runnable(source: &Path, has_unit: bool) -> Result<Option<ServiceName>, StoreError> {
     let file = load_service_file(source)?;
     let spec = check_service(source, file.spec.as_ref(), has_unit)?;
@@ -53,7 +53,8 @@ pub fn check_runnable(source: &Path, has_unit: bool) -> Result<Option<ServiceNam
     Ok(file.service)
 }
 
-/// Returns whether a release of `source` would have anything below `parent` but directories and its definition.
+/// Returns whether a release of `source` would contain any file below `parent` other than
+/// `baton.toml`.
 fn has_content(source: &Path, parent: &Path, exclusions: &Exclusions) -> Result<bool, StoreError> {
     for entry in sorted_entries(&source.join(parent))? {
         let path = parent.join(entry.file_name().unwrap_or_default());
@@ -68,7 +69,7 @@ fn has_content(source: &Path, parent: &Path, exclusions: &Exclusions) -> Result<
     Ok(false)
 }
 
-/// Refuses a release that does not say how its service is run.
+/// Rejects a release that does not say how to run its service.
 pub fn check_service<'a>(
     source: &Path,
     spec: Option<&'a ServiceSpec>,
@@ -78,10 +79,11 @@ pub fn check_service<'a>(
     spec.ok_or_else(|| StoreError::source(source, SourceError::NotRunnable))
 }
 
-/// Refuses a program of the directory that is missing or cannot be run.
+/// Rejects an executable in the directory that is missing or cannot be run.
 fn check_executable(source: &Path, name: &str, exclusions: &Exclusions) -> Result<(), StoreError> {
     let executable = source.join(name);
-    // A bare name may be one of the system's programs, and each node fills in the variables.
+    // Neither can be checked here: a bare name may be a system binary, and each node expands
+    // variables itself.
     let is_local = !name.starts_with('/') && (name.contains('/') || executable.is_file());
     if name.contains(char::is_whitespace)
         && !name.starts_with('/')
@@ -108,9 +110,10 @@ fn check_executable(source: &Path, name: &str, exclusions: &Exclusions) -> Resul
     }
 }
 
-/// Returns whether the first line of a script ends with a carriage return, which the kernel takes for a part of the interpreter's name.
+/// Returns whether a script's shebang line ends with a carriage return, which the kernel treats as
+/// part of the interpreter's name.
 fn has_crlf_shebang(executable: &Path) -> bool {
-    /// Bytes of that line that the kernel reads.
+    /// The kernel reads no more of the shebang line.
     const LINE_BYTES_MAX: u64 = 256;
     let mut start = Vec::new();
     let _ = fs::File::open(executable).and_then(|file| {
@@ -127,11 +130,8 @@ fn has_crlf_shebang(executable: &Path) -> bool {
     })
 }
 
-/// Returns the service of which a directory would become a release, and its tasks. Refuses what a seed refuses before it reads
-/// the files.
-///
-/// # Errors
-/// The directory cannot become a release, with the path to blame.
+/// Returns the service and the tasks that a release of this directory would have. Makes the same
+/// checks as seeding does before it reads the files.
 pub fn inspect(
     source: &Path,
     service_override: Option<ServiceName>,
@@ -147,17 +147,14 @@ pub fn inspect(
     Ok((service, spec.map(|spec| spec.task_summaries()).unwrap_or_default()))
 }
 
-/// Parses the `baton.toml` of a directory. The result is empty if there is none.
+/// Parses the `baton.toml` of a directory. Returns the default if there is none.
 pub fn load_service_file(source: &Path) -> Result<ServiceFile, StoreError> {
     let Some(text) = read_service_file(source)? else { return Ok(ServiceFile::default()) };
     service::parse(&text).map_err(|error| StoreError::source(source.join(SERVICE_FILE), error))
 }
 
-/// Reads the `baton.toml` of a directory; `None` if there is none. The files may be those of a stranger: this reads nothing
-/// outside of the directory, and nothing without an end.
-///
-/// # Errors
-/// The file leads out of the directory, is too large, or cannot be read.
+/// Reads the `baton.toml` of a directory, or returns `None` if there is none. The directory is
+/// untrusted, so this reads only a regular file of limited size inside it.
 pub fn read_service_file(source: &Path) -> Result<Option<String>, StoreError> {
     let path = source.join(SERVICE_FILE);
     let file = match path.canonicalize() {

@@ -1,4 +1,5 @@
-//! Facts of a file that change whenever the file does.
+//! File stamps: metadata that changes whenever a file does, so that baton can detect a change
+//! without reading the file.
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
@@ -6,24 +7,24 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Age that a file's last change must have had at the packing. A second change within one tick of the file system's clock would leave
-/// the same stamp, and an old ext4 counts whole seconds.
+/// A stamp is reliable only if the file's last change was at least this old when the file was
+/// packed. A second change within one tick of the file system's clock would leave the same stamp,
+/// and an old ext4 counts whole seconds.
 pub const SETTLE_DURATION: Duration = Duration::from_secs(2);
 
-/// Facts about a file of which at least one changes with its content. Times are seconds and nanoseconds.
+/// At least one field changes when the file's content does. Times are pairs of seconds and
+/// nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileStamp {
-    /// File system of the file.
     pub device: u64,
     inode: u64,
     size: u64,
     modified: (i64, i64),
-    /// Time of the last change, in seconds and nanoseconds.
+    /// The inode change time (ctime).
     pub changed: (i64, i64),
 }
 
 impl FileStamp {
-    /// Returns the stamp of a file.
     pub fn from_metadata(metadata: &Metadata) -> Self {
         Self {
             device: metadata.dev(),

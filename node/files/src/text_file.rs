@@ -1,18 +1,18 @@
-//! Text files as people save them, which may have bytes that are no UTF-8, such as a comment in Latin-1.
+//! Reads text files that admins have edited, which may contain invalid UTF-8, such as a comment in
+//! Latin-1.
 //!
-//! In the text, each such byte is a character of a private range. So a file that baton changes keeps them.
+//! Each invalid byte is decoded to a character in a Unicode private use area, and encoded back on
+//! writing. So a file that baton edits keeps those bytes.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// First character of that range.
+/// An invalid byte is decoded to this code point plus the byte's value.
 const ESCAPE_BASE: u32 = 0x10_FE00;
 
-/// Reads a file of at most `bytes_max` bytes. A file that was cut could have another meaning.
-///
-/// # Errors
-/// The file cannot be read, is longer, or is in UTF-16.
+/// Reads a file of at most `bytes_max` bytes. A longer file is an error, because truncating it
+/// could change its meaning. UTF-16 is an error too.
 pub fn read(path: &Path, bytes_max: u64) -> io::Result<String> {
     read_from(File::open(path)?, bytes_max)
 }
@@ -29,7 +29,7 @@ pub fn read_from(input: impl Read, bytes_max: u64) -> io::Result<String> {
     Ok(decode(&bytes))
 }
 
-/// Like [`read`], for a file in TOML. Only its comments may have another encoding.
+/// Like [`read`], for TOML. Invalid UTF-8 is accepted only in comments.
 pub fn read_toml(path: &Path, bytes_max: u64) -> io::Result<String> {
     let text = read(path, bytes_max)?;
     let parse = |text: &str| text.parse::<toml::Table>().ok();
@@ -47,7 +47,7 @@ pub fn read_toml(path: &Path, bytes_max: u64) -> io::Result<String> {
     )))
 }
 
-/// Returns the text of any bytes.
+/// Decodes any bytes without loss.
 pub fn decode(bytes: &[u8]) -> String {
     let escape = |byte: u8| char::from_u32(ESCAPE_BASE + u32::from(byte));
     let mut text = String::with_capacity(bytes.len());
@@ -63,7 +63,7 @@ pub fn decode(bytes: &[u8]) -> String {
     text
 }
 
-/// Returns the bytes that [`decode`] has got.
+/// Inverse of [`decode`].
 pub fn encode(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     for character in text.chars() {
@@ -75,12 +75,12 @@ pub fn encode(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// Returns the text for people, with the other bytes taken for Latin-1.
+/// Returns the text for display, with invalid bytes read as Latin-1.
 pub fn to_display_text(text: &str) -> String {
     text.chars().map(|character| unescape_byte(character).map_or(character, char::from)).collect()
 }
 
-/// Whether a character stands for a byte that is no UTF-8.
+/// Returns whether a character stands for a byte of invalid UTF-8.
 pub fn is_escaped_byte(character: char) -> bool {
     unescape_byte(character).is_some()
 }

@@ -1,10 +1,11 @@
-//! Time zones of this machine.
+//! Looks up time zones in this machine's zoneinfo database.
 
 use std::path::{Path, PathBuf};
 
 use baton_spec::time_zone::TimeZone;
 
-/// Finds a time zone in the system's database. The last line of its file is its present rule (RFC 8536, section 3.3).
+/// Finds a time zone by name, ignoring case. The last line of a zone's file is its current rule
+/// (RFC 8536, section 3.3).
 pub fn find(name: &str) -> Result<TimeZone, String> {
     if name.trim().eq_ignore_ascii_case(&TimeZone::default().name) {
         return Ok(TimeZone::default());

@@ -1,4 +1,4 @@
-//! Listing of a directory that is to be released.
+//! Lists the files of a directory that is to become a release.
 
 use std::fs::{self, DirEntry, FileType, Metadata};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -15,38 +15,39 @@ use super::stamp::FileStamp;
 use crate::error::{SourceError, StoreError};
 use crate::exclusions::Exclusions;
 
-/// Largest number of entries in one release. A directory that has more is most likely a mistake.
+/// A directory with more entries is most likely a mistake.
 const ENTRIES_MAX: usize = 1_000_000;
 
-/// Directories that are listed together, on several threads.
+/// Number of directories that are listed in one parallel batch.
 const DIRECTORY_BATCH_SIZE: usize = 256;
 
-/// Mode bits that the files and directories of a release may have on this host. Services run from them, often
-/// as root, so only the owner may write.
+/// Mode bits that the files and directories of a release may have on this host. Services run from
+/// them, often as root, so only the owner may write.
 pub const RELEASE_MODE_BITS: u32 = 0o755;
 
-/// Directory as it was found. Files have their sizes and no chunks yet.
+/// Listing of a source directory. File entries have their sizes, but no chunks yet.
 #[derive(Debug, Default)]
 pub struct SourceListing {
     /// Files, directories and links, in the order of their paths.
     pub entries: Vec<ManifestEntry>,
-    /// Stamp of each entry.
+    /// Stamp of each entry, in the order of `entries`.
     pub stamps: Vec<FileStamp>,
     /// Entries with mode bits that a release does not carry.
     pub dropped_bits: Vec<SafePath>,
-    /// Number of files.
     pub files: u64,
-    /// Sum of their sizes.
+    /// Total size of the files.
     pub size_bytes: u64,
 }
 
-/// Name of git's data in a repository, also in a clone or submodule further down. Nobody wants it on the servers.
+/// Always left out of a release, at any depth, so also in nested clones and submodules.
 pub const GIT_DIR: &str = ".git";
 
-/// File that the Finder of macOS leaves in each directory. It lists the other files there, which a site would tell its visitors.
+/// The macOS Finder leaves this file in each directory. It lists the other files there, which a
+/// site would leak to its visitors.
 pub const FINDER_FILE: &str = ".DS_Store";
 
-/// Lists `source` without the paths in `except`, and those that its `baton.toml` excludes. If its content cannot be a release, it is refused at once, before anything is copied.
+/// Lists `source`, leaving out the paths in `except` and those that its `baton.toml` excludes.
+/// Rejects content that cannot be a release before anything is copied.
 pub fn walk(source: &Path, except: &[PathBuf]) -> Result<SourceListing, StoreError> {
     if !fs::metadata(source).at("look at", source)?.is_dir() {
         return Err(StoreError::source(source, SourceError::NotADirectory));
@@ -59,7 +60,7 @@ pub fn walk(source: &Path, except: &[PathBuf]) -> Result<SourceListing, StoreErr
     Ok(listing)
 }
 
-/// Lists a directory in the order of its paths, without the data of git.
+/// Lists a directory, sorted by path, without git's data.
 pub fn list(
     source: &Path,
     except: &[PathBuf],
@@ -112,7 +113,6 @@ fn list_at_most(
     Ok(listing)
 }
 
-/// Returns the paths in a directory, sorted.
 pub fn sorted_entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     let read = fs::read_dir(dir).at("list", dir)?;
     let mut paths = Vec::new();
@@ -123,7 +123,7 @@ pub fn sorted_entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     Ok(paths)
 }
 
-/// Returns the admitted entries of one directory with their facts, in the order of their names.
+/// Returns the entries of one directory that `admit` accepts, with their metadata, sorted by name.
 fn read_entries(
     dir: &Path,
     admit: impl Fn(&DirEntry) -> Result<bool, StoreError>,
@@ -179,7 +179,8 @@ fn entry_kind(source: &Path, path: &Path, metadata: &Metadata) -> Result<EntryKi
     Ok(EntryKind::Symlink { target: to_utf8(path, target)? })
 }
 
-/// Returns the way from a `link` to its absolute `target`, if that is inside `source`. Laravel's `storage:link` makes such a link.
+/// Makes a symlink's absolute `target` relative, if it is inside `source`. Laravel's `storage:link`
+/// creates such a link.
 fn relative_link_target(source: &Path, link: &Path, target: &Path) -> Option<PathBuf> {
     let roots = [source.canonicalize().ok()?, std::path::absolute(source).ok()?];
     let relative = roots.iter().find_map(|top| target.strip_prefix(top).ok())?;

@@ -1,4 +1,5 @@
-//! Home directory of a group's builds, which an admin shares with them: it may have root's `.npmrc` or `.ssh`.
+//! The home directory of a group's builds, which holds their caches. An admin may also put files
+//! there, such as root's `.npmrc` or `.ssh`.
 
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, chown};
@@ -11,29 +12,25 @@ use baton_files::remove::{self, EntriesByOwner};
 
 use crate::user::{self, Owner};
 
-/// Returns the home directory.
 pub fn home(group: &GroupName) -> PathBuf {
     Path::new("/var/cache/baton").join(group.as_str())
 }
 
-/// Removes what the builds of a group have made, in their home and beside it. Returns what stays in the home.
-///
-/// # Errors
-/// An entry cannot be removed.
+/// Removes the files that a group's builds have created, in their home directory and under
+/// `INSTALLED_TOOLS_DIR`. Returns what remains in the home directory.
 pub fn remove(group: &GroupName) -> io::Result<EntriesByOwner> {
     remove::tree(Path::new(INSTALLED_TOOLS_DIR).join(group.as_str()))?;
     if !home(group).exists() {
         return Ok(EntriesByOwner::default());
     }
-    // Without the user, no build has made anything. No file has the highest id.
+    // If the build user does not exist, no build has created anything. `u32::MAX` matches the owner
+    // of no file.
     remove::owned_by(&home(group), user::id(&user::build_user(group.as_str())).unwrap_or(u32::MAX))
 }
 
-/// Gives the builds a home that root has made, and lets them use the files in it. systemd would give them those files too, which
-/// would then count as caches.
-///
-/// # Errors
-/// The owner or the modes cannot be changed.
+/// Transfers a home directory that root has created to the build user, and grants group access to
+/// the files in it. systemd would change the owner of those files too, and they would then count as
+/// build caches.
 pub fn take_over_home(group: &GroupName) -> io::Result<()> {
     let home = home(group).join("");
     if !home.metadata().is_ok_and(|metadata| metadata.uid() == 0) {

@@ -1,8 +1,10 @@
-//! Build jobs of this server. Each is a process with a directory in memory, through which commands and the daemon watch it.
+//! Build jobs on this server. Each job is a process with a directory under `/run`, through which
+//! CLI commands and the daemon watch it.
 //!
-//! A lock tells whether a process lives, so nothing depends on how it has ended. The command that owns a job holds a lock on a file in
-//! `watchers`. A file there without a lock cancels the job. Only a command that has lost its connection removes its file, and the
-//! next one then becomes the owner. Any other command only reads the output.
+//! File locks show whether a process is alive, so it does not matter how the process ended. The
+//! command that owns a job holds a lock on a file in `watchers`, and an unlocked file there cancels
+//! the job. A command removes its file only when it has lost its connection; the next command then
+//! becomes the owner. All other commands only read the output.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -36,51 +38,52 @@ const POLLED: &str = "polled";
 const UNSIGNED: &str = "unsigned";
 const SIGNED: &str = "signed";
 
-/// Jobs that run or wait: those of this server's own commands, those of all keys, and those of one key.
+/// Limits on running or waiting jobs: for local commands, for all remote keys together, and for
+/// each remote key.
 const LOCAL_JOBS_MAX: usize = 16;
 const KEY_JOBS_MAX: usize = 16;
 const JOBS_PER_KEY: usize = 4;
 
-/// Ended jobs that stay, because a command may not have read the result yet.
+/// Number of finished jobs to keep, because a command may not have read the result yet.
 const FINISHED_JOBS_MAX: usize = 8;
 
-/// Output of one job, and the part of it in one answer. A line has at most six bytes for each of its characters.
+/// Limits on the output of a job, on one page of it, and on one line. A line must fit into a page,
+/// and takes up to six bytes per character as JSON.
 const OUTPUT_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const PAGE_BYTES: u64 = 128 * 1024;
 const LINE_CHARS_MAX: usize = 16 * 1024;
 
-/// Silence after which the command of a key counts as gone, and the time that it has for a signature.
+/// A remote client counts as gone if it has not polled for `CLIENT_POLL_TIMEOUT`. It has
+/// `SIGNATURE_TIMEOUT` to sign a release.
 const CLIENT_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 const SIGNATURE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause between two looks at a job's files.
+/// Interval at which a job's files are polled.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Description of a job.
 #[derive(Serialize, Deserialize)]
 pub struct BuildJobSpec {
-    /// Text that is the same for a repeated command, as long as builds get the same variables.
+    /// Identifies a repeated command. It stays the same as long as the command and the build's
+    /// variables do.
     pub fingerprint: String,
-    /// Work to do.
     pub task: BuildTask,
 }
 
-/// Work of a job.
 #[derive(Serialize, Deserialize)]
 pub enum BuildTask {
-    /// Build and roll out, with the key of this server.
+    /// Builds a release and rolls it out, with this server's own key.
     Own {
-        /// Upload of a laptop from which the sources come.
+        /// The laptop's upload that holds the sources.
         upload: Option<ChunkHash>,
         /// Deployment, as the command describes it to the job.
         deployment: serde_json::Value,
     },
-    /// Make a release for a key on another machine, which then gives the order.
+    /// Builds a release for a remote key. The client with that key then requests the rollout.
     ForKey(Credential, GroupName, BuildSubmission),
 }
 
 impl BuildTask {
-    /// Returns the key on another machine that has submitted the job.
+    /// Returns the remote key that submitted the job, or `None` for a local job.
     pub fn key(&self) -> Option<KeyId> {
         match self {
             Self::Own { .. } => None,
@@ -89,7 +92,7 @@ impl BuildTask {
     }
 }
 
-/// Job, which may have ended or be gone.
+/// Handle to a job, which may have finished or been removed.
 #[derive(Clone, Copy, Debug)]
 pub struct BuildJob(pub JobId);
 
@@ -106,13 +109,12 @@ fn entries(directory: impl AsRef<Path>) -> impl Iterator<Item = fs::DirEntry> {
     fs::read_dir(directory).into_iter().flatten().flatten()
 }
 
-/// Returns all jobs.
 pub fn all() -> impl Iterator<Item = BuildJob> {
     entries(DIRECTORY).filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(BuildJob))
 }
 
-/// Starts a job for the node with this data directory and socket, or finds the same one. An own job is canceled when the returned file
-/// is closed. Blocks.
+/// Starts a job, or attaches to an identical one that is running. `node` is the node's data
+/// directory and socket. A local job is canceled when the returned file is closed. Blocks.
 pub fn submit(
     spec: &BuildJobSpec,
     node: (&Path, &Path),
@@ -213,7 +215,6 @@ impl BuildJob {
         Ok(())
     }
 
-    /// Returns the description.
     pub fn spec(self) -> Option<BuildJobSpec> {
         self.read(SPEC)
     }
@@ -236,28 +237,28 @@ impl BuildJob {
         entries(self.path(WATCHERS)).any(|entry| is_locked(&entry.path()) == Some(true))
     }
 
-    /// Returns whether the owner of the job is there, and a second command has watched it, too.
+    /// Returns whether the job's owner is still attached, and a second command has also watched the
+    /// job.
     pub fn is_shared(self) -> bool {
         self.path(SHARED).exists() && self.has_owner()
     }
 
-    /// Lets the job outlast this process, if that watches it.
+    /// Stops watching the job, so that it keeps running after this process exits.
     pub fn detach(self) {
         let _ = fs::remove_file(self.own_watcher());
     }
 
-    /// Asks the job to end.
     pub fn cancel(self) -> Result<(), CommandError> {
         FileAccess::Private.write(self.path(WATCHERS).join("canceled"), "").map_err(io_failure)
     }
 
-    /// Returns whether the job is to end.
+    /// Returns whether the job was canceled, either explicitly or because its owner has exited.
     pub fn is_canceled(self) -> bool {
         let is_abandoned = |path: PathBuf| is_locked(&path) == Some(false) && path.exists();
         entries(self.path(WATCHERS)).any(|entry| is_abandoned(entry.path()))
     }
 
-    /// Adds a line to the output, which `kind` marks.
+    /// Appends a line to the output. `kind` is the variant of `BuildOutputLine` to use.
     pub fn print(self, kind: fn(String) -> BuildOutputLine, text: &str) -> io::Result<()> {
         let mut file = FileAccess::Private.open_for_append(self.path(OUTPUT))?;
         let room = OUTPUT_BYTES_MAX.saturating_sub(file.metadata()?.len());
@@ -274,7 +275,7 @@ impl BuildJob {
         file.write_all(lines.as_bytes())
     }
 
-    /// Records the end of the job.
+    /// Records the job's result.
     pub fn finish(self, result: Result<String, CommandError>) -> Result<(), CommandError> {
         self.write(RESULT, &result.map_or_else(JobState::Failed, JobState::Done))
     }
@@ -286,7 +287,8 @@ impl BuildJob {
                 "the build's job was killed; run the same command again",
             ))
         };
-        // The state comes first, so that no line is written between the last page and the result.
+        // Read the state before the output, so that no line can be written between the last page
+        // and the result.
         let state = match self.is_running() {
             true => self.read(UNSIGNED).map_or(JobState::Running, JobState::AwaitsSignature),
             false => self.read(RESULT).unwrap_or_else(killed),
@@ -304,23 +306,24 @@ impl BuildJob {
         })
     }
 
-    /// Records that the command of the job's key is there.
+    /// Records that the remote client is still polling.
     pub fn record_poll(self) -> Result<(), CommandError> {
         FileAccess::Private.write(self.path(POLLED), "\n").map_err(io_failure)
     }
 
-    /// Returns whether the command of the job's key is there.
+    /// Returns whether the remote client has polled recently.
     pub fn is_polled(self) -> bool {
         self.modified(POLLED)
             .is_some_and(|at| at.elapsed().unwrap_or_default() < CLIENT_POLL_TIMEOUT)
     }
 
-    /// Takes a signature of the job's key.
+    /// Stores the header that the remote client has signed.
     pub fn store_signature(self, header: &SignedHeader) -> Result<(), CommandError> {
         self.write(SIGNED, header)
     }
 
-    /// Asks the job's key to sign a header. Returns `None` if its command is gone. Blocks.
+    /// Waits for the remote client to sign a header. Returns `None` if the client is gone or takes
+    /// too long. Blocks.
     pub fn await_signature(self, header: &SignedHeader) -> Option<SignedHeader> {
         self.write(UNSIGNED, header).ok()?;
         let (started, mut signed) = (Instant::now(), None);

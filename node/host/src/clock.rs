@@ -1,4 +1,4 @@
-//! Clocks and boots of this machine.
+//! This machine's monotonic clock, wall clock and boot ID.
 
 use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -7,7 +7,7 @@ use baton_base::id::BootId;
 use baton_base::time::{Instant, UnixTime};
 use rustix::time::clock_gettime;
 
-/// Returns the monotonic time, which counts sleep.
+/// Returns the monotonic time, which keeps advancing while the machine is suspended.
 pub fn now() -> Instant {
     let time = clock_gettime(crate::kernel::SINCE_BOOT);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
@@ -15,7 +15,6 @@ pub fn now() -> Instant {
     Instant::from_micros(seconds.saturating_mul(1_000_000).saturating_add(nanos / 1_000))
 }
 
-/// Returns the wall-clock time.
 pub fn wall() -> UnixTime {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     UnixTime(since.as_secs())
@@ -27,7 +26,6 @@ pub fn wall_ms() -> i64 {
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// Returns the present boot.
 pub fn boot_id() -> io::Result<BootId> {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     let digits = text.trim().replace('-', "");

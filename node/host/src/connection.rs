@@ -1,4 +1,5 @@
-//! TCP and TLS for nodes and for machines outside the mesh. Both ends of a connection prove an Ed25519 key.
+//! TLS connections over TCP, between nodes and from machines outside the mesh. Each end
+//! authenticates with an Ed25519 key.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,55 +14,39 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _, TokioAsyncReadCompatExt as _};
 
-/// Encrypted connection.
 pub type TlsStream = Compat<tls::TlsStream<Compat<TcpStream>>>;
 
-/// Timeout for reaching a server and for the handshake with it, each.
+/// Applies separately to the TCP connect and to the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for finding out who answers at an address. A daemon at a new address waits this long at its start.
+/// Timeout for identifying the node at an address. A daemon with a new address waits this long when
+/// it starts.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Unsent bytes that the kernel may hold for one socket. More would only delay what follows: a canceled chunk
-/// could not be taken back, and the node would answer late.
+/// Limit on the unsent bytes that the kernel buffers for one socket. A larger buffer would only
+/// delay later messages: a canceled chunk could not be withdrawn, and the node would respond late.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 32 * 1024;
 
-/// Time without an acknowledgment of data or a probe after which a connection counts as dead.
+/// A connection counts as dead if data or a keepalive probe stays unacknowledged for this long.
 #[cfg(target_os = "linux")]
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pause between two probes of an idle connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Reason why there is no connection to a server of the mesh.
+/// Failure to connect to a server of the mesh.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The server does not answer.
     #[error(
         "{address} does not answer: {why}. Run there: baton config set remote_listen 0.0.0.0:7402, and open the port to this machine"
     )]
-    Unreachable {
-        /// Address of the server.
-        address: String,
-        /// Cause.
-        why: String,
-    },
-    /// The handshake has failed.
+    Unreachable { address: String, why: String },
     #[error("{address} is no baton server, or breaks the connection off: {why}")]
-    Handshake {
-        /// Address of the server.
-        address: String,
-        /// Cause.
-        why: String,
-    },
+    Handshake { address: String, why: String },
 }
 
-/// Connects to a server (`host:port`) with the key of `signer`. Returns the key that the server has proved. The caller checks
-/// that it belongs to the mesh.
-///
-/// # Errors
-/// See [`ConnectError`].
+/// Connects to a server (`host:port`) with the key of `signer`. Returns the server's authenticated
+/// key. The caller must check that this key belongs to the mesh.
 pub async fn connect(address: &str, signer: &Signer) -> Result<(NodeId, TlsStream), ConnectError> {
     let unreachable = |why: String| ConnectError::Unreachable { address: address.to_owned(), why };
     let failed = |why: String| ConnectError::Handshake { address: address.to_owned(), why };
@@ -80,8 +65,9 @@ pub async fn connect(address: &str, signer: &Signer) -> Result<(NodeId, TlsStrea
     Ok((node, stream.compat()))
 }
 
-/// Returns the key that the node at `host:port` proves, and the address to which the host has led. This is only a handshake, with a
-/// key that is used once, so no connection of the mesh is disturbed.
+/// Returns the authenticated key of the node at `host:port`, and the address that the host resolved
+/// to. Only a handshake takes place, with a throwaway key, so no connection of the mesh is
+/// disturbed.
 pub async fn identify_node(address: &str) -> Option<(NodeId, SocketAddr)> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).ok()?;
@@ -94,21 +80,20 @@ pub async fn identify_node(address: &str) -> Option<(NodeId, SocketAddr)> {
     timeout(IDENTIFY_TIMEOUT, handshake).await.ok()?
 }
 
-/// Returns the settings of all connections with a key.
+/// Returns the TLS configuration for the Ed25519 key with this seed.
 pub fn tls_config(mut seed: [u8; 32]) -> Result<tls::Config, String> {
     let secret = ed25519::SecretKey::try_from_bytes(&mut seed).map_err(|it| it.to_string())?;
     let key = Keypair::from(ed25519::Keypair::from(secret));
     tls::Config::new(&key).map_err(|error| error.to_string())
 }
 
-/// Accepts a connection, and returns the key that the other end has proved.
+/// Accepts a connection, and returns the peer's authenticated key.
 pub async fn accept(config: tls::Config, stream: TcpStream) -> Option<(NodeId, TlsStream)> {
     set_options(&stream);
     let (peer, stream) = config.upgrade_inbound(stream.compat(), "").await.ok()?;
     Some((node_id_from_peer(&peer)?, stream.compat()))
 }
 
-/// Returns the innermost cause of an error.
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(next) = cause.source() {
@@ -117,8 +102,8 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     cause.to_string()
 }
 
-/// Sets the options of a socket, so that a dead connection is noticed soon. An option that the kernel lacks costs speed or time,
-/// and is no error.
+/// Sets socket options so that a dead connection is detected quickly. An option that the kernel
+/// does not support only costs performance, so it is not an error.
 pub fn set_options(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let keepalive =
@@ -136,15 +121,15 @@ pub fn set_options(stream: &TcpStream) {
     }
 }
 
-/// Returns the node of a peer id. The id of an Ed25519 key holds the key: an identity multihash of its protobuf
-/// form, which is 4 bytes of type and length and then the key.
+/// Extracts the node ID from a peer ID. The peer ID of an Ed25519 key contains the key itself: it
+/// is an identity multihash of the key's protobuf encoding (4 bytes of type and length, then the
+/// key).
 pub fn node_id_from_peer(peer: &PeerId) -> Option<NodeId> {
     let multihash = peer.as_ref();
     let key = PublicKey::try_decode_protobuf(multihash.digest()).ok()?;
     node_id_from_key(&key)
 }
 
-/// Returns the node that has this key.
 pub fn node_id_from_key(key: &PublicKey) -> Option<NodeId> {
     key.clone().try_into_ed25519().ok().map(|key| NodeId(key.to_bytes()))
 }

@@ -1,8 +1,8 @@
-//! Limited places for connections that anyone can open.
+//! Limits the number of unauthenticated connections, which anyone can open.
 //!
-//! A connection takes a place until its other end has proved that it belongs here. When all places are
-//! taken, the source with the most connections loses its oldest one. A flood from one source therefore
-//! displaces only itself, and everyone else still gets in.
+//! A connection counts against the limit until its peer has authenticated. When the limit is
+//! reached, the source with the most connections loses its oldest one. A flood from one source
+//! therefore evicts only its own connections, and everyone else still gets in.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::{AbortHandle, Abortable, Aborted};
 
-/// Origin of connections: an IPv4 address, or an IPv6 /64, whose addresses one host can all use.
+/// Where a connection comes from: an IPv4 address, or an IPv6 /64, because one host can use all of
+/// its addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionSource(IpAddr);
 
@@ -23,27 +24,29 @@ impl From<IpAddr> for ConnectionSource {
     }
 }
 
-/// Connections that share a fixed number of places. Later connections need higher keys.
+/// A bounded set of connections. Keys must increase, because the lowest key counts as the oldest
+/// connection.
 #[derive(Debug)]
 pub struct ConnectionQuota<K, T> {
     capacity: usize,
-    /// Sources that have as many places each as all others have together.
+    /// Each of these sources has `places` connections to itself. All other sources share one such
+    /// allowance.
     reserved: BTreeSet<ConnectionSource>,
     connections: BTreeMap<K, (ConnectionSource, T)>,
 }
 
 impl<K: Ord + Copy, T> ConnectionQuota<K, T> {
-    /// Returns so many free places.
     pub fn new(capacity: usize) -> Self {
         Self { capacity, reserved: BTreeSet::new(), connections: BTreeMap::new() }
     }
 
-    /// Gives each of these sources places of its own, and no longer those named before.
+    /// Gives each of these sources an allowance of its own. Replaces the previous set.
     pub fn reserve(&mut self, sources: BTreeSet<ConnectionSource>) {
         self.reserved = sources;
     }
 
-    /// Gives a connection a place. Returns the connection that loses its place and has to be closed.
+    /// Adds a connection. Returns the connection that is evicted to make room, which the caller
+    /// must close.
     pub fn insert(&mut self, key: K, source: ConnectionSource, connection: T) -> Option<(K, T)> {
         self.connections.insert(key, (source, connection));
         let is_reserved = self.reserved.contains(&source);
@@ -65,13 +68,13 @@ impl<K: Ord + Copy, T> ConnectionQuota<K, T> {
         self.connections.remove(&oldest).map(|(_, connection)| (oldest, connection))
     }
 
-    /// Frees the place of a connection that is closed or has proved itself.
+    /// Removes a connection that has closed or authenticated.
     pub fn remove(&mut self, key: K) {
         self.connections.remove(&key);
     }
 }
 
-/// Places for connections that are each served by a future. Cheap to clone.
+/// Applies a [`ConnectionQuota`] to connections that are each served by a future. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimiter(Arc<Mutex<LimiterState>>);
 
@@ -82,7 +85,6 @@ struct LimiterState {
 }
 
 impl ConnectionLimiter {
-    /// Returns so many free places.
     pub fn new(capacity: usize) -> Self {
         Self(Arc::new(Mutex::new(LimiterState {
             quota: ConnectionQuota::new(capacity),
@@ -95,8 +97,8 @@ impl ConnectionLimiter {
         self.lock().quota.reserve(sources);
     }
 
-    /// Gives a connection from `address` a place until `serving` ends. The returned future ends early
-    /// when another connection needs the place.
+    /// Counts a connection from `address` against the limit until `serving` completes. The returned
+    /// future is aborted if the connection is evicted.
     pub fn serve<F: Future>(
         &self,
         address: IpAddr,
@@ -118,12 +120,13 @@ impl ConnectionLimiter {
     }
 
     fn lock(&self) -> MutexGuard<'_, LimiterState> {
-        // Each change is a single insertion or removal, so a panic elsewhere leaves nothing half done.
+        // Each change is a single insertion or removal, so a panic elsewhere leaves nothing half
+        // done.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Frees a place when the connection ends, however it ends.
+/// Removes a connection from the quota on drop, however the connection ends.
 struct QuotaGuard {
     limiter: ConnectionLimiter,
     key: u64,
@@ -143,7 +146,7 @@ mod tests {
         text.parse::<IpAddr>().unwrap().into()
     }
 
-    /// Enters connections from `sources` in turn; returns which of them were displaced.
+    /// Inserts one connection for each of `sources`, and returns the indexes of the evicted ones.
     fn evicted(quota: &mut ConnectionQuota<usize, ()>, sources: &[&str]) -> Vec<usize> {
         let enter = |(key, text): (usize, &&str)| quota.insert(key, source(text), ());
         sources.iter().enumerate().filter_map(enter).map(|(key, ())| key).collect()

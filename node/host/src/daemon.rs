@@ -1,4 +1,5 @@
-//! Daemon on this machine: its systemd unit, if one is installed, and the wait for its admission.
+//! Controls the local daemon through its systemd unit, if one is installed, and waits for the
+//! daemon to start or to be admitted to the mesh.
 
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -16,8 +17,8 @@ use baton_files::paths::{DATA_DIR, SOCKET_NAME};
 /// Instruction for starting the daemon where no unit is installed.
 pub const MANUAL_START_HINT: &str = "baton daemon, as root, under your init system";
 
-/// Enables and restarts the unit, so that the daemon reads the files that the command has written. Returns whether
-/// there is a unit for this data directory.
+/// Enables and restarts the unit, so that the daemon reads the files that the command has written.
+/// Returns whether there is a unit for this data directory.
 pub fn restart(context: &ClientContext) -> Result<bool, CommandError> {
     if !is_installed(context) {
         return Ok(false);
@@ -64,22 +65,22 @@ pub fn is_installed(context: &ClientContext) -> bool {
     context.data_dir == Path::new(DATA_DIR) && systemctl(&["cat", DAEMON_UNIT]).is_ok()
 }
 
-/// Time after which an address that cannot be reached is reported, enough to dial it several times.
+/// Time after which an unreachable address is reported. It allows for several connection attempts.
 const REACH_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Time limit for the admission, on busy servers and with an election. The daemon keeps trying afterwards.
+/// Long enough for busy servers and an election. The daemon keeps trying afterwards.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Interval at which the daemon's status is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time in which a daemon that was just started answers or ends.
+/// Time for a newly started daemon to either respond or exit.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits until the daemon of the unit answers. It is no fault if it rests: without a mesh, without systemd, or by a person's choice.
+/// Waits until the unit's daemon responds. A daemon that is not running is not an error: there may
+/// be no mesh or no systemd, or an admin may have stopped it.
 ///
 /// # Errors
-/// It has failed, for this reason.
+/// The daemon failed to start. The error holds its last log line.
 pub async fn await_start() -> Result<(), String> {
     let (started, socket) = (Instant::now(), Path::new(DATA_DIR).join(SOCKET_NAME));
     while started.elapsed() < START_TIMEOUT {

@@ -1,5 +1,8 @@
-//! Open directories. A user who may write beside one could put a link in its place, and so lead root's writes elsewhere. For each file
-//! below an open directory, the kernel also walks only the path within it.
+//! Directory handles, for file access that is safe from symlink attacks.
+//!
+//! A user who can write to the parent of a directory could replace the directory with a symlink,
+//! and so redirect root's writes. An open handle prevents that. It is also faster, because the
+//! kernel resolves only the part of a path below the handle.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirEntry, File, Metadata};
@@ -17,28 +20,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::{kernel, mounts};
 
-/// Directory that stays the same one, whatever happens to its name.
+/// An open directory. It refers to the same directory even if that directory is renamed or
+/// replaced.
 #[derive(Debug)]
 pub struct DirHandle(File);
 
-/// Owner and mode of a directory, which say who can reach the files in it.
+/// Owner and mode of a directory, which decide who can access the files in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirPermissions {
-    /// Owner.
     pub user: u32,
-    /// Group.
     pub group: u32,
     /// Permission bits.
     pub mode: u32,
 }
 
 impl DirPermissions {
-    /// Returns the limits of a directory with these facts.
     pub fn from_metadata(metadata: &Metadata) -> Self {
         Self { user: metadata.uid(), group: metadata.gid(), mode: metadata.mode() & 0o7777 }
     }
 
-    /// Returns the same limits for readers, with no writer but the daemon.
+    /// Returns permissions that keep all read access, but let only the daemon write.
     #[must_use]
     pub fn read_only(self) -> Self {
         let own = if self.user == geteuid().as_raw() { 0o700 } else { 0 };
@@ -46,48 +47,52 @@ impl DirPermissions {
     }
 }
 
-/// Function that gets each place on a path before it is opened, and may make a directory there.
+/// Callback that receives each path component before it is opened, and may create a directory
+/// there.
 pub type CreateDirFn = fn(&Path) -> io::Result<()>;
 
 const CREATE_NOTHING: CreateDirFn = |_| Ok(());
 
 impl DirHandle {
-    /// Opens a directory, and refuses a link in its place.
+    /// Opens a directory. Fails if the last component of the path is a symlink.
     pub fn open(path: &Path) -> io::Result<Self> {
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         Ok(Self(open(path, flags, Mode::empty())?.into()))
     }
 
-    /// Opens the directory at a full path, through no link by which a user could gain anything.
+    /// Opens the directory at an absolute path. A symlink on the way is followed only if it belongs
+    /// to root, to the daemon's user, or to the owner of its target.
     pub fn open_checked(path: &Path) -> io::Result<Self> {
         Self::root()?.open_relative(path, CREATE_NOTHING)
     }
 
-    /// Returns the facts of the file at a full path, by the rule of [`Self::open_checked`].
+    /// Returns the metadata of the file at an absolute path. Symlinks are checked as in
+    /// [`Self::open_checked`].
     pub fn metadata_checked(path: &Path) -> io::Result<Metadata> {
         resolve(&Self::root()?.0, path, CREATE_NOTHING, &mut { LINKS_MAX })?.metadata()
     }
 
-    /// Opens `/`.
     pub fn root() -> io::Result<Self> {
         Self::open(Path::new("/"))
     }
 
-    /// Opens the directory at a path from this one, by the rule of [`Self::open_checked`].
+    /// Opens the directory at a path relative to this one. Symlinks are checked as in
+    /// [`Self::open_checked`].
     pub fn open_relative(&self, path: &Path, make: CreateDirFn) -> io::Result<Self> {
         let directory = resolve(&self.0, path, make, &mut { LINKS_MAX })?;
         Self::open(&proc_fd_path(&directory).join("."))
     }
 
-    /// Opens a directory below this one, through no link and no mount.
+    /// Opens a subdirectory without following a symlink or crossing a mount point.
     pub fn open_subdir(&self, path: &Path) -> io::Result<Self> {
-        // The slow way also works on older kernels, and names what is in the way.
+        // The slow fallback also works on older kernels, and its error names the offending
+        // component.
         kernel::open_below(&self.0, path)
             .map(Self)
             .or_else(|_| self.open_subdir_with(path, CREATE_NOTHING))
     }
 
-    /// Like [`Self::open_subdir`], with a function that makes what is missing.
+    /// Like [`Self::open_subdir`], but calls `make` to create missing directories.
     pub fn open_subdir_with(&self, path: &Path, make: CreateDirFn) -> io::Result<Self> {
         path.iter().try_fold(Self(self.0.try_clone()?), |parent, name| {
             make(&parent.join(name))?;
@@ -99,33 +104,33 @@ impl DirHandle {
         })
     }
 
-    /// Returns the open directory.
     pub fn file(&self) -> &File {
         &self.0
     }
 
-    /// Returns a path that leads to this directory for as long as it is open.
+    /// Returns a path under `/proc/self/fd`, which is valid for as long as the handle is open.
     pub fn path(&self) -> PathBuf {
         proc_fd_path(&self.0)
     }
 
-    /// Returns such a path for an entry.
+    /// Returns the path of an entry, based on [`Self::path`].
     pub fn join(&self, name: impl AsRef<Path>) -> PathBuf {
         self.path().join(name)
     }
 
-    /// Returns the facts of an entry, without following a link.
+    /// Returns the metadata of an entry, without following a symlink.
     pub fn stat(&self, entry: impl AsRef<Path>) -> io::Result<Stat> {
         Ok(statat(&self.0, entry.as_ref(), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
-    /// Opens an entry for reading. Refuses a link, and does not wait for a pipe.
+    /// Opens an entry for reading. Fails on a symlink, and does not block on a FIFO.
     pub fn open_file(&self, entry: impl AsRef<Path>) -> io::Result<File> {
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         Ok(openat(&self.0, entry.as_ref(), flags, Mode::empty())?.into())
     }
 
-    /// Gives an entry of another directory the same name here. Among 100,000 files, the way through `/proc` would take seconds.
+    /// Hard-links an entry of `other` into this directory, under the same name. Paths through
+    /// `/proc` would cost seconds for 100,000 files.
     pub fn hard_link(&self, other: &Self, entry: impl AsRef<Path>) -> io::Result<()> {
         Ok(linkat(&other.0, entry.as_ref(), &self.0, entry.as_ref(), AtFlags::empty())?)
     }
@@ -135,24 +140,24 @@ impl DirHandle {
         fs::read_link(self.path())
     }
 
-    /// Returns the names of the entries, in order.
+    /// Returns the names of the entries, sorted.
     pub fn names(&self) -> io::Result<Vec<OsString>> {
         Ok(self.entries()?.iter().map(DirEntry::file_name).collect())
     }
 
-    /// Returns the entries, in the order of their names.
+    /// Returns the entries, sorted by name.
     pub fn entries(&self) -> io::Result<Vec<DirEntry>> {
         let mut entries = fs::read_dir(self.path())?.collect::<io::Result<Vec<_>>>()?;
         entries.sort_by_cached_key(DirEntry::file_name);
         Ok(entries)
     }
 
-    /// Returns the owner and the mode.
     pub fn permissions(&self) -> io::Result<DirPermissions> {
         Ok(DirPermissions::from_metadata(&self.0.metadata()?))
     }
 
-    /// Returns whether a rename can lead from one directory to the other.
+    /// Returns whether both directories are on the same mount, so that files can be renamed between
+    /// them.
     pub fn is_on_same_mount(&self, other: &Self) -> io::Result<bool> {
         Ok(baton_files::mount::id(&self.0)? == baton_files::mount::id(&other.0)?)
     }
@@ -171,10 +176,11 @@ fn proc_fd_path(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// Walks along a path, one name at a time. The link of another user may lead only to what that user owns, as Capistrano's `current` does.
+/// Resolves a path one component at a time. Another user's symlink may point only to something that
+/// this user owns, as Capistrano's `current` does.
 fn resolve(from: &File, path: &Path, make: CreateDirFn, links_left: &mut u32) -> io::Result<File> {
     path.iter().try_fold(from.try_clone()?, |parent, name| {
-        // The first name of a full path is the root, which takes the place of the parent.
+        // The first component of an absolute path is `/`, which replaces the parent in `join`.
         let entry_path = proc_fd_path(&parent).join(name);
         make(&entry_path)?;
         let entry = kernel::open_entry(&entry_path)?;

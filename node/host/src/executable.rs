@@ -1,22 +1,23 @@
-//! Lookup of a release's programs, and the small fixed environment that they get.
+//! Finds executables, and defines the minimal environment in which a release's commands run.
 
 use std::path::{Path, PathBuf};
 
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Finds a program. A relative path names one of the release's own files. A bare name that the release lacks is
-/// left to the search path.
+/// Resolves the executable of a command. A relative path refers to a file of the release. A bare
+/// name that is not in the release is left to the `PATH` lookup.
 pub fn resolve(tree: &Path, program: &str) -> PathBuf {
     let in_release = tree.join(program);
     if program.contains('/') || in_release.is_file() { in_release } else { program.into() }
 }
 
-/// Returns the environment of every program. The daemon's own environment is not passed on to releases.
+/// Returns the environment for a release's commands. They do not inherit the daemon's environment.
 pub fn environment() -> [(String, String); 2] {
     [("PATH", SEARCH_PATH), ("LANG", "C.UTF-8")].map(|(name, value)| (name.into(), value.into()))
 }
 
-/// Returns the path of a program. Also looks where distributions put it for root only.
+/// Searches `PATH` for an executable, and also the directories that distributions add only to
+/// root's `PATH`.
 pub fn find(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut directories: Vec<_> = std::env::split_paths(&path).collect();

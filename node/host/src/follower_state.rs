@@ -1,4 +1,5 @@
-//! File that carries the state of a follower to the daemon, for `baton status` and `baton doctor`.
+//! The file through which a follower (`baton follow`) passes its state to the daemon, for
+//! `baton status` and `baton doctor`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,10 +9,7 @@ use baton_base::id::GroupName;
 use crate::store::write_atomically;
 use baton_api::health::FollowerState;
 
-/// Replaces the file of the state's group.
-///
-/// # Errors
-/// The file cannot be written.
+/// Writes the state file of the follower's group, unless it is already up to date.
 pub fn store(data_dir: &Path, state: &FollowerState) -> io::Result<()> {
     let (file, text) = (path(data_dir, &state.group), serde_json::to_vec(state)?);
     if std::fs::read(&file).is_ok_and(|current| current == text) {
@@ -20,10 +18,7 @@ pub fn store(data_dir: &Path, state: &FollowerState) -> io::Result<()> {
     write_atomically(&file, &text).map_err(io::Error::other)
 }
 
-/// Removes the file of a group.
-///
-/// # Errors
-/// There is no such file, or it cannot be removed.
+/// Removes the state file of a group. Fails if there is none.
 pub fn remove(data_dir: &Path, group: &GroupName) -> io::Result<()> {
     std::fs::remove_file(path(data_dir, group))
 }
@@ -34,7 +29,6 @@ pub fn load(data_dir: &Path, groups: &[GroupName]) -> Vec<FollowerState> {
     groups.iter().filter_map(load).collect()
 }
 
-/// Returns the file with the state of a group's follower.
 pub fn path(data_dir: &Path, group: &GroupName) -> PathBuf {
     data_dir.join(format!("follow-{group}.json"))
 }

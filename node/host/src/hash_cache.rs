@@ -1,9 +1,9 @@
-//! Hashes of the files that the daemon has read. A hash counts for as long as its file keeps its
-//! inode, size, mtime and ctime, so an update reads only what has changed.
+//! Cache of the hashes of files that the daemon has read. A hash stays valid while the file keeps
+//! its inode, size, mtime and ctime, so an update reads only what has changed.
 //!
-//! Releases share files by hard links, and each link that comes or goes changes the ctime. So baton
-//! makes and removes links through this cache. A fault of the disk changes none of the four facts:
-//! only [`HashCache::scrub`] finds it.
+//! Releases share files through hard links, and adding or removing a link changes the ctime. baton
+//! therefore links and unlinks files through this cache. Disk corruption changes none of the four
+//! values: only [`HashCache::scrub`] detects it.
 
 use std::collections::HashMap;
 use std::fs::{File, Metadata};
@@ -20,7 +20,8 @@ use rustix::fs::{Stat, StatFs, StatVfsMountFlags, statfs, statvfs};
 
 use crate::dir_handle::DirHandle;
 
-/// Files whose hashes are kept: more than the largest release has. Each takes about 80 bytes.
+/// Capacity of the cache, which exceeds the file count of the largest release. An entry takes about
+/// 80 bytes.
 const FILES_MAX: usize = 1024 * 1024;
 
 /// Number of locks. A lock is held during a system call, so threads must seldom need the same one.
@@ -31,10 +32,10 @@ const SHARDS: usize = 31;
 const LOCAL_FILE_SYSTEMS: [u32; 7] =
     [0xef53, 0x5846_5342, 0x9123_683e, 0x2fc1_2fc1, 0xf2f5_2010, 0x0102_1994, 0x794c_7630];
 
-/// Returns whether this kernel sets the ctime of a file by its own clock. An image that is mounted
-/// read-only has the times of its maker.
+/// Returns whether the local kernel sets the file's ctime from its own clock. A read-only image
+/// instead has the timestamps of the machine that built it.
 pub fn has_reliable_ctime(file: &Path) -> bool {
-    // The type of the number differs between processors.
+    // The type of `f_type` differs between architectures.
     let is_known = |system: StatFs| {
         LOCAL_FILE_SYSTEMS.iter().any(|kind| i128::from(*kind) == i128::from(system.f_type))
     };
@@ -42,7 +43,8 @@ pub fn has_reliable_ctime(file: &Path) -> bool {
         && statvfs(file).is_ok_and(|mount| !mount.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
-/// Facts of a file, of which at least one changes with its content. Times are in nanoseconds.
+/// Metadata of a file, of which at least one field changes whenever the content does. Times are in
+/// nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct FileState {
     device: i128,
@@ -81,7 +83,8 @@ impl From<&Metadata> for FileState {
 }
 
 impl FileState {
-    /// Returns whether a further write would show. One within the same tick of the clock would not.
+    /// Returns whether the mtime is old enough that another write would change it. A write within
+    /// the same clock tick would not.
     pub(crate) fn is_settled(self) -> bool {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         self.modified < now.saturating_sub(SETTLE_DURATION).as_nanos().cast_signed()
@@ -91,7 +94,7 @@ impl FileState {
 /// For each inode, a digest of the state in which it was read, and the hash of its content.
 type Shard = HashMap<u64, (u64, Hash)>;
 
-/// Cache for the files of one file system. The default value keeps nothing.
+/// Cache for the files of one file system. The default value caches nothing.
 #[derive(Debug, Default)]
 pub struct HashCache {
     shards: Vec<Mutex<Shard>>,
@@ -101,14 +104,15 @@ pub struct HashCache {
 /// Result of reading a file regardless of the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileIntegrity {
-    /// The file has the cached hash, or the cache had none for its present state.
+    /// The file matches the cached hash, or the cache has no hash for its current state.
     AsExpected,
     /// The content differs or cannot be read, although the file system shows no change.
     Corrupt,
 }
 
 impl HashCache {
-    /// Returns a cache for the files below a directory. It keeps nothing if their times prove nothing.
+    /// Returns a cache for the files below a directory. It caches nothing if their timestamps are
+    /// unreliable.
     pub fn for_directory(directory: &Path) -> Self {
         let count = if has_reliable_ctime(directory) { SHARDS } else { 0 };
         Self { shards: (0..count).map(|_| Mutex::default()).collect(), ..Self::default() }
@@ -125,7 +129,7 @@ impl HashCache {
         (digest == self.digests.hash_one(state)).then_some(hash)
     }
 
-    /// Calls `read` for a file that has just been seen in this state, and keeps the result.
+    /// Calls `read` to hash a file that was just observed in `state`, and caches the result.
     pub fn read(
         &self,
         state: FileState,
@@ -155,7 +159,8 @@ impl HashCache {
         }
     }
 
-    /// Runs `link`, which gives an entry of `directory` a further name. Returns the entry's facts.
+    /// Runs `link`, which creates another hard link to an entry of `directory`. Returns the entry's
+    /// metadata.
     pub fn link(
         &self,
         directory: &DirHandle,
@@ -172,7 +177,7 @@ impl HashCache {
         entry: &Path,
         unlink: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
-        // Nobody knows the other names, so only an open file can tell its new ctime.
+        // The file's other links are unknown, so only an open descriptor can provide its new ctime.
         match (!self.shards.is_empty()).then(|| directory.open_file(entry)) {
             Some(Ok(file)) => {
                 self.preserve_hash(|| Ok(rustix::fs::fstat(&file)?), unlink).map(drop)
@@ -181,7 +186,7 @@ impl HashCache {
         }
     }
 
-    /// Keeps the hash of a file through a `change` of its names.
+    /// Keeps the cached hash of a file valid while `change` adds or removes a link.
     fn preserve_hash(
         &self,
         stat: impl Fn() -> io::Result<Stat>,
@@ -192,7 +197,7 @@ impl HashCache {
         let Some(mut shard) = self.shard(inode) else { return change().and_then(|()| stat()) };
         let is_cached = |state, digest: &u64| *digest == self.digests.hash_one(state);
         let mut cached = shard.get(&inode).copied();
-        // Another thread may have linked the file between the look and the lock.
+        // Another thread may have linked the file between the `stat` call and taking the lock.
         if cached.is_some_and(|(digest, _)| !is_cached(before, &digest)) {
             before = FileState::from(&stat()?);
             cached.take_if(|(digest, _)| !is_cached(before, digest));

@@ -1,11 +1,14 @@
-//! A Linux machine with baton on it: its configuration, its keys, its store of releases, and what its kernel tells.
+//! Everything that baton keeps on, or reads from, the local Linux machine: configuration, keys, the
+//! release store, nginx's files, and kernel state.
 //!
-//! * [`config`]: `node.toml`; [`keys`]: the node's files of keys; [`store`]: the releases on its disk; [`hash_cache`]: files that need not be read again; [`modified_files`]: files that the scrub has not repaired; [`daemon`]: baton's own unit
-//! * [`follower_state`]: what `baton follow` tells the daemon; [`build_job`]: deployments with a build, which outlast their command
-//! * [`build_caches`]: the home of builds; [`versions`]: automatic versions of releases
-//! * [`site`]: the files of nginx and PHP-FPM for a group; [`nginx`]: that program and its configuration; [`dir_handle`]: the way through directories that other users can change
-//! * [`connection`]: TCP and TLS with a key; [`connection_limit`]: bounds on connections; [`clock`]: time since the boot; [`kernel`]: calls that macOS lacks
-//! * [`user`], [`processes`], [`mounts`], [`tcp_table`], [`executable`], [`shutdown`], [`systemd_compat`]: facts of the machine; [`memory`]: what an idle daemon gives back
+//! The main modules are:
+//! - [`config`]: `node.toml` and its overrides
+//! - [`keys`]: the node's key files
+//! - [`store`]: the releases on disk
+//! - [`site`] and [`nginx`]: the nginx and PHP-FPM configuration of a group
+//! - [`connection`]: TCP and TLS between nodes
+//!
+//! The other modules are small helpers for `/proc`, systemd, users and builds.
 
 pub mod build_caches;
 pub mod build_job;

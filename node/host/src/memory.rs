@@ -1,4 +1,5 @@
-//! Memory that a daemon has needed for its start, a deployment or a command, and does not need while it is idle.
+//! Releases the memory that the daemon needed for its start, a deployment or a command, once it is
+//! idle again.
 
 /// Returns freed memory to the system. glibc would keep most of it for the life of the process.
 #[allow(unsafe_code)] // no crate wraps malloc_trim(3)

@@ -1,5 +1,6 @@
-//! Files that differ from their release, and that the scrub has left alone because they may be edits.
-//! Each one counts until it has the content of its release again, or its tree has gone.
+//! Tracks files that differ from their release, but that the scrub has not repaired because they
+//! may be deliberate edits. A file is reported until its content matches the release again, or its
+//! tree is removed.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -14,10 +15,10 @@ use crate::dir_handle::DirHandle;
 use crate::hash_cache::FileState;
 use crate::store::{read_digest, read_manifest};
 
-/// Files that are remembered for one tree. One repair restores all of them, and also the others.
+/// Number of files tracked for one tree. A single repair restores all files, including the
+/// untracked ones.
 const FILES_MAX: usize = 16;
 
-/// Content that an entry must have.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExpectedContent {
@@ -33,14 +34,14 @@ pub enum ExpectedContent {
     Directory,
 }
 
-/// Differing files of one tree.
+/// The modified files of one tree.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ModifiedFiles {
-    /// Path at which people see the tree.
+    /// Path at which users see the tree.
     top: PathBuf,
     /// Directory with the files.
     tree: PathBuf,
-    /// Link that names `tree` for as long as that is in service.
+    /// Symlink that points to `tree` for as long as the tree is in service.
     link: Option<PathBuf>,
     files: Vec<ModifiedFile>,
 }
@@ -49,7 +50,8 @@ pub struct ModifiedFiles {
 struct ModifiedFile {
     path: PathBuf,
     expected: ExpectedContent,
-    /// Result of the last reading. Each self-check asks again, and the file may be large.
+    /// Cached result of the last comparison. Every self-check repeats the query, and the file may
+    /// be large.
     #[serde(skip)]
     compared: Mutex<Option<(FileState, bool)>>,
 }
@@ -60,7 +62,8 @@ impl ModifiedFiles {
         Self { top: tree.clone(), tree, link: None, files: Vec::new() }
     }
 
-    /// Returns an empty list for the directory `name` beside `link`, which people see at `top`.
+    /// Returns an empty list for the directory `name` next to `link`. Users see that directory at
+    /// `top`.
     pub fn behind_link(top: PathBuf, link: PathBuf, name: &Path) -> Self {
         Self { top, tree: link.with_file_name(name), link: Some(link), files: Vec::new() }
     }
@@ -83,8 +86,9 @@ impl ModifiedFiles {
             .then(|| self.top.join(&file.path))
     }
 
-    /// Returns whether a path is a cache that Python replaces by itself. Python trusts bytecode that has the hash
-    /// of its source (PEP 552). Other bytecode has the time of its source, which differs on each server.
+    /// Returns whether a path is a cache that Python replaces by itself. Python trusts bytecode
+    /// that has the hash of its source (PEP 552). Other bytecode has the time of its source, which
+    /// differs on each server.
     fn is_unused_bytecode(&self, path: &Path) -> bool {
         let has_hash = || {
             let (file, mut flags) = (open(&self.tree, path)?, [0; 4]);
@@ -127,7 +131,7 @@ impl ModifiedFile {
     }
 }
 
-/// Opens a file of a tree, through no link that the owner of the tree may have put there.
+/// Opens a file of a tree without following any symlink that the tree's owner may have planted.
 fn open(tree: &Path, path: &Path) -> Option<File> {
     let parent = DirHandle::open_checked(tree).ok()?.open_subdir(path.parent()?).ok()?;
     parent.open_file(path.file_name()?).ok()

@@ -1,4 +1,4 @@
-//! Mounts that a process sees (proc(5)).
+//! Parses `/proc/PID/mountinfo`, which lists the mounts that a process sees (proc(5)).
 
 use std::ffi::OsString;
 use std::fs;
@@ -10,11 +10,11 @@ use std::path::PathBuf;
 pub struct Mount {
     /// Directory that is mounted, as a path on its own file system.
     pub source: PathBuf,
-    /// Place at which it is seen.
     pub point: PathBuf,
 }
 
-/// Returns the mounts of a process, or of `self`. Of several at the same place, the last one is visible.
+/// Returns the mounts of a process, given by its ID or as `self`. If several share a mount point,
+/// the last one is visible.
 pub fn for_process(process: impl std::fmt::Display) -> io::Result<Vec<Mount>> {
     Ok(parse(&fs::read(format!("/proc/{process}/mountinfo"))?))
 }

@@ -1,10 +1,12 @@
-//! Processes of this machine, as `/proc` shows them (proc(5)). A process may end at any time, so each answer is optional.
+//! Information about this machine's processes, from `/proc` (proc(5)). A process may exit at any
+//! time, so every result is optional.
 
 use std::collections::HashSet;
 use std::fs;
 use std::path::PathBuf;
 
-/// Number of ancestors that are followed. The ids of processes that end meanwhile could form a circle.
+/// Bounds the walk up the process tree. If processes exit during the walk, their IDs could form a
+/// cycle.
 const ANCESTORS_MAX: usize = 64;
 
 /// Returns the ids of all processes, the lowest first.
@@ -29,12 +31,11 @@ pub fn status(process: u32, key: &str) -> Vec<u32> {
     line.unwrap_or_default().split_whitespace().filter_map(|it| it.parse().ok()).collect()
 }
 
-/// Returns the parent of a process.
 pub fn parent(process: u32) -> Option<u32> {
     status(process, "PPid").first().copied().filter(|it| *it != 0)
 }
 
-/// Returns the parent of a process, the parent of that one, and so on.
+/// Returns the ancestors of a process, starting with its parent.
 pub fn ancestors(process: u32) -> impl Iterator<Item = u32> {
     std::iter::successors(parent(process), |it| parent(*it)).take(ANCESTORS_MAX)
 }
@@ -42,14 +43,16 @@ pub fn ancestors(process: u32) -> impl Iterator<Item = u32> {
 /// Returns the control group by which systemd tracks a process.
 pub fn control_group(process: u32) -> Option<PathBuf> {
     let text = fs::read_to_string(format!("/proc/{process}/cgroup")).ok()?;
-    // systemd uses the unified hierarchy, or one of its own. In the other one, if that exists, all processes are at the root.
+    // systemd uses either the unified hierarchy or its own named one. If the other hierarchy exists
+    // too, all processes are at its root.
     let paths = text.lines().filter_map(|line| {
         line.strip_prefix("0::").or_else(|| Some(line.split_once(":name=systemd:")?.1))
     });
     paths.filter(|path| *path != "/").max_by_key(|path| path.len()).map(PathBuf::from)
 }
 
-/// Returns the inodes of the sockets of a process; `None` if the daemon may not look at them.
+/// Returns the inodes of a process's sockets, or `None` if the daemon is not permitted to list
+/// them.
 pub fn sockets(process: u32) -> Option<HashSet<u64>> {
     let descriptors = match fs::read_dir(format!("/proc/{process}/fd")) {
         Ok(descriptors) => descriptors.flatten(),

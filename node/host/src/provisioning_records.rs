@@ -1,4 +1,5 @@
-//! Records that the preparation of this server keeps about each group, and that the daemon reads.
+//! State files that provisioning (`baton server prepare`) keeps for each group, and that the daemon
+//! reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -14,58 +15,58 @@ use crate::snippet_files::is_preset;
 
 const DIRECTORY: &str = "/var/lib/baton-preparation";
 
-/// Work that a preparation has begun, where no look at the server would show that. It is stored before the first change, and deleted after the last.
+/// Provisioning steps that have started, but that an inspection of the server would not reveal. The
+/// record is stored before the first change, and deleted after the last.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UnfinishedProvisioning {
     /// Packages that dpkg may have unpacked, and not configured.
     pub packages: BTreeSet<String>,
-    /// Whether baton has installed nginx, whose welcome page must go.
+    /// Whether baton has just installed nginx, whose welcome page must be removed.
     pub has_new_nginx: bool,
-    /// Whether nginx may not have read its files.
+    /// Whether nginx may still need to reload its configuration.
     pub changes_nginx: bool,
 }
 
-/// Work of baton among the own lines of a group.
+/// Records which of a group's config snippets baton itself has written.
 #[derive(Default, Serialize, Deserialize)]
 pub struct WrittenSnippets {
-    /// Paths, each with the hashes of the texts that baton may have put there.
+    /// For each path, the hashes of the contents that baton may have written there.
     pub files: BTreeMap<String, BTreeSet<String>>,
-    /// Presets that have given way to a person's lines, and come back when those go.
+    /// Presets that an admin's snippets have replaced. They are restored when those snippets are
+    /// removed.
     pub displaced: BTreeSet<String>,
 }
 
 impl UnfinishedProvisioning {
-    /// Returns the file of a group's record.
     pub fn path(group: &GroupName) -> PathBuf {
         format!("{DIRECTORY}/{group}+unfinished.json").into()
     }
 }
 
 impl WrittenSnippets {
-    /// Returns the file of a group's record.
     pub fn path(group: &GroupName) -> PathBuf {
         format!("{DIRECTORY}/{group}+lines.json").into()
     }
 
-    /// Returns the record, which is empty at first.
+    /// Loads the record, or returns an empty one if there is none.
     pub fn load(group: &GroupName) -> Result<Self, String> {
         load(&Self::path(group)).map(Option::unwrap_or_default)
     }
 
-    /// Whether a text is from baton, so that nothing is lost with it.
+    /// Whether baton wrote this content, so that overwriting or deleting it loses nothing.
     pub fn contains(&self, path: &str, text: &str) -> bool {
         is_preset(path, text)
             || self.files.get(path).is_some_and(|hashes| hashes.contains(&hash(text)))
     }
 }
 
-/// Returns the form in which a record has a text.
+/// Returns the hash by which a record identifies a file's content.
 pub fn hash(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_string()
 }
 
-/// Reads a record, if it is there.
+/// Returns `None` if the record does not exist.
 pub fn load<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, String> {
     match fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -1,4 +1,4 @@
-//! Whether this machine is shutting down.
+//! Detects whether this machine is shutting down.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -6,11 +6,12 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// Timeout for `systemctl`, which needs some 10 ms to answer.
+/// `systemctl` normally responds in about 10 ms.
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns whether the machine is shutting down. systemd reports this from the moment at which the shutdown is
-/// ordered (systemctl(1), "is-system-running"). Without systemd the answer is no, and services are left alone.
+/// Returns whether the machine is shutting down. systemd reports this as soon as the shutdown is
+/// requested (systemctl(1), "is-system-running"). Without systemd this returns `false`, so services
+/// are left alone.
 pub async fn is_in_progress() -> bool {
     let mut command = Command::new("systemctl");
     command.arg("is-system-running").stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);

@@ -1,4 +1,5 @@
-//! Sites that baton has set up on this server: the places that the daemon and `baton server prepare` agree on.
+//! Paths and defaults of sites, shared by the daemon and `baton server prepare`. A site is the
+//! nginx configuration, with PHP-FPM if needed, that baton sets up to serve a group's files.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -7,7 +8,7 @@ use baton_base::id::GroupName;
 
 use crate::user;
 
-/// Programs that serve a group's releases of files.
+/// The software that serves a group's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SiteKind {
@@ -17,7 +18,8 @@ pub enum SiteKind {
     Php,
 }
 
-/// Form of a site in nginx. A site keeps its form until a person with `sudo` has seen the difference.
+/// Version of a site's nginx configuration. A site keeps its version until an admin with `sudo` has
+/// reviewed the changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SiteEdition {
@@ -28,10 +30,12 @@ pub enum SiteEdition {
     Second,
 }
 
-/// Directories that a PHP site takes for its root if they have an `index.php`, the best first.
+/// Candidates for the document root of a PHP site, in order of preference. A candidate must contain
+/// an `index.php`.
 pub const PHP_ROOTS: [&str; 3] = ["public", "webroot", "web"];
 
-/// Names of files that a PHP site sends to nobody: those of tools, databases, logs, settings and backups.
+/// Patterns of files that a PHP site never serves: tool configuration, databases, logs, settings
+/// and backups.
 pub const DENIED_FILES: [&str; 34] = [
     "*.db",
     "*.db-*",
@@ -70,7 +74,8 @@ pub const DENIED_FILES: [&str; 34] = [
 ];
 
 impl SiteEdition {
-    /// Returns the form of the site that serves a group's files here. A person who edits it can keep the second one. Blocks.
+    /// Detects the edition of a group's site on this server. An edited site counts as the second
+    /// edition as long as it includes the rules file. Blocks.
     pub fn detect(group: &GroupName) -> Self {
         let line = format!("include {};", include_path(group, "rules").display());
         let text = std::fs::read_to_string(nginx_file(group)).unwrap_or_default();
@@ -87,7 +92,7 @@ pub fn include_path(group: &GroupName, extension: &str) -> PathBuf {
     format!("/etc/nginx/baton/{group}.{extension}").into()
 }
 
-/// Says that a site cannot follow the rules of a release.
+/// Returns the message for a site that is too old to apply a release's rules.
 pub fn outdated_site_message(group: &str, kind: &str) -> String {
     format!(
         "its site in nginx is from baton 0.5, and would ignore root, closed and fallback under [files]. To update it: baton group create {group} --kind {kind}"
@@ -121,13 +126,13 @@ pub fn nginx_file(group: &GroupName) -> PathBuf {
     format!("/etc/nginx/conf.d/baton-site@{group}.conf").into()
 }
 
-/// Returns whether that site has a port. Blocks.
+/// Returns whether the group's site listens on `port`. Blocks.
 pub fn has_port(group: &GroupName, port: impl std::fmt::Display) -> bool {
     std::fs::read_to_string(nginx_file(group))
         .is_ok_and(|text| text.contains(&format!("listen {port} ")))
 }
 
-/// Returns the directory of the files with a person's own lines for that site.
+/// Returns the directory with the admin's config snippets for the group's site.
 pub fn snippets_directory(group: &GroupName) -> PathBuf {
     format!("/etc/nginx/baton-site/{group}").into()
 }
@@ -142,12 +147,13 @@ pub fn php_socket(group: &GroupName) -> PathBuf {
     format!("/run/baton-php/{group}.sock").into()
 }
 
-/// Returns the user of nginx's workers in the system's package. Every Debian has `www-data`, also without nginx.
+/// Returns the user that the distribution's nginx package runs its workers as. Every Debian system
+/// has `www-data`, even without nginx.
 pub fn web_user() -> &'static str {
     if user::id("www-data").is_ok() { "www-data" } else { "nginx" }
 }
 
-/// Returns the program of PHP-FPM. Of several versions, this is the newest.
+/// Returns the PHP-FPM executable. If several versions are installed, the newest is chosen.
 pub fn php_fpm() -> Option<PathBuf> {
     let versioned = |path: PathBuf| {
         let version = path.file_name()?.to_str()?.strip_prefix("php-fpm")?;

@@ -1,4 +1,5 @@
-//! Files with a person's own lines for nginx and PHP, as this server has them.
+//! The files on this server that hold a group's config snippets: directives that an admin adds to
+//! baton's nginx and PHP-FPM configuration.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -15,39 +16,37 @@ use crate::nginx::site_settings::SETTINGS_FILE_PREFIX;
 use crate::provisioning_records::{UnfinishedProvisioning, WrittenSnippets};
 use crate::site;
 
-/// File with one directive, which baton puts among the own lines of a new site. A person may change or delete it.
+/// A snippet with a single directive, which baton creates for a new site. An admin may change or
+/// delete it.
 #[derive(Clone, Copy)]
 pub struct PresetSnippet {
-    /// Path among the lines.
+    /// Path relative to the group's snippets, such as `site/uploads.conf`.
     pub path: &'static str,
-    /// Directive that it sets.
     pub directive: &'static str,
-    /// Whole text.
     pub text: &'static str,
 }
 
-/// Limit for uploads on a balancer.
+/// Upload size limit on a balancer.
 pub const DOMAIN_UPLOADS: PresetSnippet = PresetSnippet {
     path: "domain/uploads.conf",
     directive: "client_max_body_size",
     text: "# Files *.conf in this directory are for the block server, and *.location for its location.\nclient_max_body_size 100m;\n",
 };
 
-/// Limit for uploads of a PHP site.
+/// Upload size limit of a PHP site.
 pub const SITE_UPLOADS: PresetSnippet = PresetSnippet {
     path: "site/uploads.conf",
     text: "client_max_body_size 100m;\n",
     ..DOMAIN_UPLOADS
 };
 
-/// Connections of an outer balancer.
+/// Turns off keepalive for the connections from an external balancer.
 pub const CONNECTIONS: PresetSnippet = PresetSnippet {
     path: "domain/connections.conf",
     directive: "keepalive_timeout",
     text: "# A reload of nginx closes idle connections, and a request that the outer balancer sends just then fails. So none stays open.\nkeepalive_timeout 0;\n",
 };
 
-/// All presets.
 pub const PRESETS: [PresetSnippet; 3] = [DOMAIN_UPLOADS, SITE_UPLOADS, CONNECTIONS];
 
 /// Whether a file is an unchanged preset.
@@ -55,24 +54,24 @@ pub fn is_preset(path: &str, text: &str) -> bool {
     PRESETS.iter().any(|preset| preset.path == path && preset.text == text)
 }
 
-/// Whether a setting of the group has taken the place of a preset. Blocks.
+/// Whether a group setting has replaced a preset. Blocks.
 pub fn is_overridden(group: &GroupName, preset: &PresetSnippet) -> bool {
     let text = local_path(group, preset.path)
         .and_then(|file| read_snippet(&file.with_file_name(format!("{SETTINGS_FILE_PREFIX}conf"))));
     text.is_some_and(|text| text.contains(preset.directive))
 }
 
-/// Returns the directory of the lines for nginx in front of a group.
+/// Returns the directory of the snippets for the nginx proxy in front of a group.
 pub fn domain_directory(group: &GroupName) -> PathBuf {
     format!("/etc/nginx/baton-domain/{group}").into()
 }
 
-/// Returns the file with the lines for the group's PHP-FPM.
+/// Returns the snippet file for the group's PHP-FPM.
 pub fn php_file(group: &GroupName) -> PathBuf {
     format!("/etc/php/baton-{group}+own.conf").into()
 }
 
-/// Returns the place of a file such as `site/deny.conf`.
+/// Returns where a snippet such as `site/deny.conf` is stored on this server.
 pub fn local_path(group: &GroupName, path: &str) -> Option<PathBuf> {
     Some(match SnippetTarget::parse_path(path)? {
         (SnippetTarget::Domain, name) => domain_directory(group).join(name),
@@ -81,14 +80,15 @@ pub fn local_path(group: &GroupName, path: &str) -> Option<PathBuf> {
     })
 }
 
-/// Returns the text at a place. Of one that is too long for lines, this is a beginning that is too long as well. Blocks.
+/// Reads a snippet file. An oversized file is truncated to one byte above the limit, so it is still
+/// recognized as too long. Blocks.
 pub fn read_snippet(path: &Path) -> Option<String> {
     let (file, mut bytes) = (path.is_file().then(|| File::open(path))?.ok()?, Vec::new());
     file.take(SNIPPETS_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Returns the places at which this server has something else than these lines. Blocks.
+/// Returns the paths of the snippets whose content on this server is missing or different. Blocks.
 pub fn differing_paths(group: &GroupName, snippets: &ConfigSnippets) -> Vec<PathBuf> {
     let differs = |(path, text): (&String, &Secret)| {
         local_path(group, path).filter(|file| read_snippet(file).as_ref() != Some(&text.0))
@@ -96,16 +96,18 @@ pub fn differing_paths(group: &GroupName, snippets: &ConfigSnippets) -> Vec<Path
     snippets.0.iter().filter_map(differs).collect()
 }
 
-/// Whether nginx has these lines. Until a preparation has ended, it may not have read them, and they may be taken back. Blocks.
+/// Whether nginx is running with these snippets. Until provisioning has finished, nginx may not
+/// have loaded them, and they may still be reverted. Blocks.
 pub fn are_active(group: &GroupName, snippets: &ConfigSnippets) -> bool {
     snippets.0.is_empty()
         || (differing_paths(group, snippets).is_empty()
             && !UnfinishedProvisioning::path(group).exists())
 }
 
-/// Returns the places of the files that baton has written, and that these lines no longer have. Blocks.
+/// Returns the paths of the snippet files that baton has written, but that are not among the given
+/// snippets. Blocks.
 pub fn obsolete_paths(group: &GroupName, snippets: &ConfigSnippets) -> Vec<PathBuf> {
-    // A plan names a record that cannot be read.
+    // An unreadable record is reported by the provisioning plan.
     let written = WrittenSnippets::load(group).unwrap_or_default();
     let old = read_local(group)
         .0
@@ -114,7 +116,7 @@ pub fn obsolete_paths(group: &GroupName, snippets: &ConfigSnippets) -> Vec<PathB
     old.filter_map(|(path, _)| local_path(group, &path)).collect()
 }
 
-/// Returns the lines of this server, without unchanged presets. Blocks.
+/// Reads this server's snippets, except for unchanged presets. Blocks.
 pub fn read_local(group: &GroupName) -> ConfigSnippets {
     let mut paths = vec!["php.conf".to_owned()];
     for (part, directory) in

@@ -1,4 +1,5 @@
-//! Units for a systemd that lacks some of the settings that baton writes, as on Red Hat 8 (239) and Ubuntu 20.04 (245).
+//! Adapts unit files to older systemd versions that lack some of the settings that baton writes, as
+//! on Red Hat 8 (239) and Ubuntu 20.04 (245).
 
 use std::borrow::Cow;
 use std::io;
@@ -6,7 +7,8 @@ use std::sync::LazyLock;
 
 use baton_api::systemctl::{escape_dollars, systemctl_output};
 
-/// Version of this machine's systemd. Without one, no unit runs, and nothing needs to be fitted.
+/// Version of this machine's systemd. It is `u32::MAX` without systemd, because no unit then needs
+/// adapting.
 static VERSION: LazyLock<u32> = LazyLock::new(|| {
     let output = systemctl_output(&["--version"]).unwrap_or_default();
     output.split_whitespace().nth(1).and_then(|it| it.parse().ok()).unwrap_or(u32::MAX)
@@ -21,12 +23,12 @@ const CREDENTIALS_SINCE: u32 = 247;
 /// Restrictions that `systemd-run` refuses before these versions.
 const RESTRICTIONS: [(&str, u32); 2] = [("RestrictSUIDSGID=", 242), ("ProtectProc=", 247)];
 
-/// Returns whether this machine's systemd knows a restriction.
+/// Returns whether this machine's systemd supports a sandboxing setting.
 pub fn supports(setting: &str) -> bool {
     RESTRICTIONS.iter().all(|(name, since)| !setting.starts_with(name) || *VERSION >= *since)
 }
 
-/// Returns the text of a unit in words that this machine's systemd knows.
+/// Rewrites a unit file to use only syntax that this machine's systemd supports.
 pub fn adapt_unit(text: &str) -> io::Result<Cow<'_, str>> {
     adapt_unit_to(*VERSION, text)
 }
@@ -47,7 +49,8 @@ fn adapt_unit_to(version: u32, text: &str) -> io::Result<Cow<'_, str>> {
         .into())
 }
 
-/// Replaces the prefix `:` of a command by `$$` for each `$`, which means the same.
+/// Removes the prefix `:` from a command, and escapes each `$` as `$$` instead, which has the same
+/// effect.
 fn with_escapes(line: &str) -> Option<String> {
     let (key, value) = line.split_once('=').filter(|(key, _)| key.starts_with("Exec"))?;
     let (prefixes, command) = value.split_at(value.find(|it| !"\"-+!@:".contains(it))?);

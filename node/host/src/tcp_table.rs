@@ -1,4 +1,4 @@
-//! TCP sockets, as `/proc/net/tcp` and `tcp6` list them (proc(5)).
+//! Parses the kernel's tables of TCP sockets, `/proc/net/tcp` and `tcp6` (proc(5)).
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader};
@@ -7,21 +7,20 @@ use std::net::{IpAddr, SocketAddr};
 /// `TCP_ESTABLISHED` in the column `st`.
 const ESTABLISHED: &str = "01";
 
-/// `TCP_LISTEN` in that column.
+/// `TCP_LISTEN` in the column `st`.
 const LISTEN: &str = "0A";
 
-/// Established connection, or a socket that listens.
+/// An established connection or a listening socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TcpTableEntry {
-    /// Address on this machine.
     pub local: SocketAddr,
-    /// Address of the other end.
     pub peer: SocketAddr,
-    /// Inode of the socket, which the descriptors of its owner name.
+    /// Inode of the socket, as it appears in `/proc/PID/fd` of its owner.
     pub inode: u64,
 }
 
-/// Returns the connections in the network of a process, such as that of a container.
+/// Returns the established connections in the network namespace of a process, such as a
+/// container's.
 pub fn connections(process: u32) -> io::Result<Vec<TcpTableEntry>> {
     let v4 = fs::read_to_string(format!("/proc/{process}/net/tcp"))?;
     // A host without IPv6 has no such file, and no such connections.
@@ -29,9 +28,10 @@ pub fn connections(process: u32) -> io::Result<Vec<TcpTableEntry>> {
     Ok(v4.lines().chain(v6.lines()).filter_map(|line| parse_entry(line, ESTABLISHED)).collect())
 }
 
-/// Returns the sockets that listen in the network of this process.
+/// Returns the listening sockets in this process's network namespace.
 pub fn listening() -> io::Result<Vec<TcpTableEntry>> {
-    // The kernel lists these sockets first, and a busy server has a hundred thousand others.
+    // Stop at the first other socket: the kernel lists the listening ones first, and a busy server
+    // has a hundred thousand others.
     let read = |file| {
         let lines = BufReader::new(file).lines().skip(1);
         lines.map_while(|line| parse_entry(&line.ok()?, LISTEN))
@@ -48,7 +48,7 @@ fn parse_entry(line: &str, state: &str) -> Option<TcpTableEntry> {
     Some(TcpTableEntry { local: parse_address(local)?, peer: parse_address(peer)?, inode })
 }
 
-/// Parses an address, which is in hexadecimal words of the host's byte order.
+/// Parses an address, which the kernel prints as hexadecimal 32-bit words in host byte order.
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (address, port) = text.split_once(':')?;
     let words: Option<Vec<[u8; 4]>> = (0..address.len() / 8)

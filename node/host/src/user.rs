@@ -1,11 +1,10 @@
-//! Users that services and builds run as.
+//! The system users that services and builds run as.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::process::{Command, Stdio};
 use std::str::FromStr as _;
 
-/// Longest name of a user.
 const NAME_BYTES_MAX: usize = 31;
 
 /// Returns the name of the user for the service of a group. No two groups share one.
@@ -13,7 +12,8 @@ pub fn service_user(group: &str) -> String {
     name("baton-", group)
 }
 
-/// Returns the name of the user for builds of a group's releases. No service runs as this user, whatever its group is called.
+/// Returns the name of the user for builds of a group's releases. No service runs as this user,
+/// whatever its group is called.
 pub fn build_user(group: &str) -> String {
     name("baton_build-", group)
 }
@@ -28,10 +28,8 @@ fn name(prefix: &str, group: &str) -> String {
     format!("{prefix}{hash}")
 }
 
-/// Returns the id of a user, from any source that the system is set up for.
-///
-/// # Errors
-/// There is no such user.
+/// Returns the UID of a user, from any user database that the system is configured for. Fails if
+/// there is no such user.
 pub fn id(user: &str) -> io::Result<u32> {
     run_id(user, "--user")?.parse().map_err(io::Error::other)
 }
@@ -47,7 +45,7 @@ fn run_id(user: &str, option: &str) -> io::Result<String> {
     }
 }
 
-/// Returns whether a user exists, and owns the home directory that the system names.
+/// Returns whether a user exists and owns their home directory.
 pub fn owns_home(user: &str) -> bool {
     owned_home(user).is_some()
 }
@@ -64,17 +62,13 @@ pub fn owned_home(user: &str) -> Option<std::path::PathBuf> {
 /// Owner of a file, by ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owner {
-    /// Id of the user.
     pub user: u32,
-    /// Id of the user's first group.
+    /// The user's primary group.
     pub group: u32,
 }
 
 impl Owner {
-    /// Returns the ids of a user.
-    ///
-    /// # Errors
-    /// There is no such user.
+    /// Looks up the UID and primary GID of a user. Fails if there is no such user.
     pub fn from_name(user: &str) -> io::Result<Self> {
         Ok(Self {
             user: id(user)?,
@@ -88,17 +82,14 @@ impl Owner {
 pub struct ProcessUser {
     user: u32,
     group: u32,
-    /// Other groups, separated by commas.
+    /// Supplementary groups, separated by commas.
     supplementary_groups: String,
-    /// Process that was looked at, if any.
+    /// The process that the IDs were read from, if any.
     process: Option<u32>,
 }
 
 impl ProcessUser {
-    /// Returns the user and groups with whose rights a process acts.
-    ///
-    /// # Errors
-    /// There is no such process.
+    /// Returns the effective user and groups of a process. Fails if there is no such process.
     pub fn for_process(process: u32) -> io::Result<Self> {
         let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
         let ids = |key: &str| {
@@ -119,10 +110,8 @@ impl ProcessUser {
         })
     }
 
-    /// Returns the user and groups that a new process of `name` gets.
-    ///
-    /// # Errors
-    /// There is no such user.
+    /// Returns the user and groups that a new process of the user `name` would get. Fails if there
+    /// is no such user.
     pub fn from_name(name: &str) -> io::Result<Self> {
         let Owner { user, group } = Owner::from_name(name)?;
         Ok(Self {
@@ -133,17 +122,17 @@ impl ProcessUser {
         })
     }
 
-    /// Returns the process whose user this is, unless the user was named.
+    /// Returns the process that the IDs were read from, or `None` if they were looked up by name.
     pub fn process(&self) -> Option<u32> {
         self.process
     }
 
-    /// Returns the id of the user.
     pub fn id(&self) -> u32 {
         self.user
     }
 
-    /// Returns the words before a command that let it run as this user. The standard library cannot set all groups.
+    /// Returns the `setpriv` arguments to put before a command so that it runs as this user. The
+    /// standard library cannot set supplementary groups.
     pub fn command_prefix(&self) -> Vec<String> {
         let Self { user, group, supplementary_groups: others, .. } = self;
         let others = match others.as_str() {
@@ -159,10 +148,8 @@ impl ProcessUser {
     }
 }
 
-/// Creates a system user without a home directory and a password, unless the user exists.
-///
-/// # Errors
-/// The user cannot be created, for the reason that `systemd-sysusers` gives.
+/// Creates a system user with no home directory and no password, unless the user exists. An error
+/// holds the message of `systemd-sysusers`.
 pub fn ensure(user: &str) -> io::Result<()> {
     let mut create = Command::new("systemd-sysusers");
     create.arg("-").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());

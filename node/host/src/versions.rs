@@ -1,4 +1,5 @@
-//! Automatic versions that the daemon and the builds of this server have handed out. Their releases may not exist for minutes.
+//! Reserves automatic version numbers, so that the daemon and the builds on this server never pick
+//! the same one. A release may be created minutes after its version is chosen.
 
 use std::fs::File;
 use std::io;
@@ -8,16 +9,14 @@ use baton_api::wall_clock::timestamp_version;
 use baton_base::id::Version;
 use baton_files::access::FileAccess;
 
-/// File in the data directory with the latest of them, one in each line.
+/// File in the data directory that lists the latest reserved versions, one per line.
 const FILE: &str = "versions";
 
-/// Versions in that file. No more releases are begun at once.
+/// Number of versions kept in the file. No more releases than this are in progress at once.
 const RESERVED_MAX: usize = 64;
 
-/// Returns an automatic version that is not `taken`, and that no other process of this server gets. Blocks.
-///
-/// # Errors
-/// The file cannot be written.
+/// Returns an automatic version that is not in `taken`, and that no other process on this server
+/// will get. Blocks.
 pub fn reserve(data_dir: &Path, taken: impl IntoIterator<Item = Version>) -> io::Result<Version> {
     let path = data_dir.join(FILE);
     let lock = FileAccess::Private.open_or_create(&path).and_then(|_| File::open(&path))?;

@@ -1,7 +1,8 @@
-//! Purpose of each connection, as a behavior of libp2p.
+//! The libp2p `NetworkBehaviour` that assigns each connection its purpose, and limits the number of
+//! connections.
 //!
-//! The dialer opens one stream on each connection. The stream's protocol tells the listener whether the
-//! connection is for control or for bulk data.
+//! The dialer opens one stream on each connection. The stream's protocol tells the listener whether
+//! the connection is for control frames or for bulk data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -24,7 +25,6 @@ use libp2p::swarm::{
 use super::transport::ip_address;
 use baton_host::connection_limit::{ConnectionQuota, ConnectionSource};
 
-/// Purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ConnectionPurpose {
     Control,
@@ -33,7 +33,8 @@ pub(super) enum ConnectionPurpose {
 
 const BULK_PROTOCOL: &str = "/baton/bulk/1";
 
-/// Protocol of a stream. That of a control stream names a level, so that both ends learn the highest one that they have in common.
+/// The protocol name of a control stream includes a level, so negotiation tells both ends the
+/// highest level that they share.
 #[derive(Clone, Debug)]
 pub(super) struct WireProtocol {
     name: String,
@@ -59,7 +60,6 @@ impl AsRef<str> for WireProtocol {
     }
 }
 
-/// Opened stream of a connection.
 #[derive(Debug)]
 pub(super) struct OpenedStream {
     pub(super) peer: PeerId,
@@ -69,20 +69,21 @@ pub(super) struct OpenedStream {
     pub(super) stream: Stream,
 }
 
-/// Limit for connections from outside that are being set up, and separately for those whose peers have not
-/// proved their membership yet: two from each of the 64 nodes of the largest full mesh.
+/// Limit for incoming connections that are being set up, and separately for those whose peers have
+/// not proved their membership yet. It allows two from each of the 64 nodes of the largest fully
+/// connected mesh.
 pub(super) const UNPROVEN_MAX: usize = 128;
 
-/// Limit for connections from outside, besides those of the members: those that are not proved yet, and those of nodes
-/// that the roster does not have yet.
+/// Limit for incoming connections on top of the members' own: unproven ones, and those of nodes
+/// that are not in the roster yet.
 const INCOMING_MAX: usize = 512 + UNPROVEN_MAX;
 
-/// Limit for connections with one node: two pairs, one of which is about to close, and as many again.
+/// Limit for connections with one peer: twice the four that exist while one pair replaces another.
 const PER_PEER_MAX: u32 = 8;
 
 pub(super) struct Behaviour {
     limits: connection_limits::Behaviour,
-    /// Connections from outside whose peers have not proved their membership.
+    /// Incoming connections whose peers have not proved their membership.
     unproven: ConnectionQuota<ConnectionId, PeerId>,
     dialed: BTreeMap<ConnectionId, ConnectionPurpose>,
     /// Control connections that this node has dialed.
@@ -92,7 +93,8 @@ pub(super) struct Behaviour {
     waker: Option<std::task::Waker>,
 }
 
-/// Returns the limits in a mesh of so many members. Each of them has two connections to the leader.
+/// Returns the limits for a mesh with this many members, each of which has two connections to the
+/// leader.
 fn limits(members: usize) -> ConnectionLimits {
     ConnectionLimits::default()
         .with_max_established_incoming(u32::try_from(INCOMING_MAX + 2 * members).ok())
@@ -124,18 +126,17 @@ impl Behaviour {
         self.unproven.remove(connection);
     }
 
-    /// Makes room for the connections of the members, and gives their sources places of their own: see [`ConnectionQuota::reserve`].
+    /// Raises the connection limit for the members, and reserves slots for their addresses: see
+    /// [`ConnectionQuota::reserve`].
     pub(super) fn reserve(&mut self, members: usize, sources: BTreeSet<ConnectionSource>) {
         *self.limits.limits_mut() = limits(members);
         self.unproven.reserve(sources);
     }
 
-    /// Forgets a closed connection.
     pub(super) fn forget_connection(&mut self, connection: ConnectionId) {
         self.dialed_controls.remove(&connection);
     }
 
-    /// Forgets a failed dial.
     pub(super) fn forget_dial(&mut self, connection: ConnectionId) {
         self.dialed.remove(&connection);
     }
@@ -192,8 +193,8 @@ impl NetworkBehaviour for Behaviour {
         )?;
         let purpose_to_open = self.dialed.remove(&connection);
         if purpose_to_open == Some(ConnectionPurpose::Control) {
-            // This is another address of a node that is already connected. The other end would take a second
-            // pair of connections as a replacement for the first, and close the first.
+            // This is another address of a node that is already connected. The other end would take
+            // a second pair of connections as a replacement for the first, and close the first.
             if self.dialed_controls.values().any(|connected| *connected == peer) {
                 return Err(ConnectionDenied::new(super::CONNECTED_ALREADY));
             }
@@ -248,7 +249,7 @@ impl NetworkBehaviour for Behaviour {
     }
 }
 
-/// Handler of one connection: opens the stream, or waits for the other end's.
+/// Handles one connection: opens its stream, or waits for the peer to open it.
 pub(super) struct Handler {
     purpose_to_open: Option<ConnectionPurpose>,
     opened: Option<(WireProtocol, bool, Stream)>,
@@ -313,7 +314,8 @@ impl ConnectionHandler for Handler {
     }
 }
 
-/// Protocols that are offered for a stream: those of one purpose by a dialer, all by a listener.
+/// Protocols offered for a stream. A dialer offers those of one purpose, and a listener (`None`)
+/// offers all.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ProtocolOffer(Option<ConnectionPurpose>);
 

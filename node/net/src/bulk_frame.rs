@@ -1,4 +1,5 @@
-//! Frame of one chunk. The fuzzer includes this file, so it uses nothing else of this crate.
+//! Wire format of one chunk. The fuzzer includes this file directly, so it must not use anything
+//! else in this crate.
 
 use std::sync::Arc;
 
@@ -10,13 +11,12 @@ pub(super) const BULK_HEADER_BYTES: usize = 32 + 1 + 4;
 /// Chunk as sent over the network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BulkFrame {
-    /// Release of the chunk.
     pub release: ReleaseId,
     /// Whether the chunk is a piece of the manifest.
     pub manifest: bool,
-    /// Position in the object.
+    /// Index of the chunk within the manifest or the content.
     pub index: u32,
-    /// Content of the chunk, which the frames to several receivers share.
+    /// Shared between the frames to several receivers.
     pub bytes: Arc<Vec<u8>>,
 }
 

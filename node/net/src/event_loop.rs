@@ -1,4 +1,5 @@
-//! Loop that drives libp2p.
+//! The event loop that drives libp2p: it listens, dials, and hands each complete pair of
+//! connections to its stream tasks.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -26,13 +27,13 @@ use super::{
 use baton_host::connection::{node_id_from_key, node_id_from_peer};
 use baton_host::connection_limit::ConnectionLimiter;
 
-/// Idle timeout of a connection. It never expires, because gossip uses each connection every few seconds.
+/// Never reached in practice, because gossip uses each connection every few seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// Timeout for binding a listen address.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time for which a port may still be in use. A program that a killed daemon was just starting has a copy of its sockets.
+/// How long to wait for a port that is in use. If a daemon was killed while it spawned a process,
+/// that process briefly holds a copy of its sockets.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Channels on which the loop and the readers of all streams report events.
@@ -47,7 +48,6 @@ pub(super) struct EventChannels {
     pub(super) send_queues: SendQueueMap,
 }
 
-/// Dial that is under way.
 struct PendingDial {
     address: String,
     multiaddr: Multiaddr,
@@ -55,9 +55,9 @@ struct PendingDial {
     started_at: Instant,
 }
 
-/// Message to the loop from a task that it has started.
+/// Message to the event loop from a task that it has spawned.
 enum TaskMessage {
-    /// The time in which a connection has to become part of a pair is over.
+    /// The connection's time to become part of a complete pair has run out.
     PairDeadline(ConnectionId),
     Resolved(String, Option<NodeId>, Result<SocketAddr, String>),
     StreamsClosed(NodeId, u64, String),
@@ -65,7 +65,7 @@ enum TaskMessage {
 
 struct EventLoop {
     swarm: Swarm<Behaviour>,
-    /// Slots for connections from outside that are being set up.
+    /// Slots for incoming connections that are being set up.
     handshake_slots: ConnectionLimiter,
     pairs: ConnectionPairs,
     dials: BTreeMap<ConnectionId, PendingDial>,
@@ -87,7 +87,8 @@ pub(super) async fn start(
         let port = listen(&mut swarm, *address).await?;
         bound.push(SocketAddr::new(address.ip(), port));
     }
-    // Two messages for each connection and one for each dial. libp2p and the peer limit the number of both.
+    // Unbounded, because there are two messages for each connection and one for each dial. libp2p
+    // and the peer limit the number of both.
     let (task_messages, task_receiver) = mpsc::unbounded_channel();
     let (pairs, dials, open_timeout) =
         (ConnectionPairs::new(me), BTreeMap::new(), config.open_timeout);
@@ -97,7 +98,7 @@ pub(super) async fn start(
     Ok(bound)
 }
 
-/// Returns libp2p, set up for the node with the key of `config`, and the id of that node.
+/// Builds the libp2p swarm for the key in `config`, and returns it with this node's id.
 fn build_swarm(
     config: &NetConfig,
     handshake_slots: ConnectionLimiter,
@@ -116,8 +117,8 @@ fn build_swarm(
     Ok((Swarm::new(transport, Behaviour::default(), peer, swarm_config), me))
 }
 
-/// Listens on `address` and returns the port. libp2p reports the addresses of all interfaces in any order, so
-/// they do not tell which one other machines can reach.
+/// Listens on `address` and returns the port. Returns no address, because libp2p reports those of
+/// all interfaces in any order, which does not show the one that other machines can reach.
 async fn listen(swarm: &mut Swarm<Behaviour>, address: SocketAddr) -> Result<u16, NetError> {
     let listen_error = |reason: String| NetError::Listen { address, reason };
     // libp2p would share a port with another process, so this checks first whether one uses it.
@@ -216,7 +217,8 @@ impl EventLoop {
         peer: Option<PeerId>,
         purpose: ConnectionPurpose,
     ) {
-        // Uses a new local port, because two connections to one address cannot share the listener's.
+        // Uses a new local port, because two connections to one address cannot share the
+        // listener's.
         let options = match peer {
             Some(peer) => DialOpts::peer_id(peer)
                 .condition(PeerCondition::Always)
@@ -277,8 +279,8 @@ impl EventLoop {
         });
     }
 
-    /// Closes a connection without a complete pair. A peer that opens only one stream, or none, would hold it
-    /// forever and keep this node from dialing again.
+    /// Closes a connection without a complete pair. A peer that opens only one stream, or none,
+    /// would hold it forever and keep this node from dialing again.
     async fn close_if_unpaired(&mut self, connection: ConnectionId) {
         let owner = self.pairs.owner(connection);
         let pair = owner.and_then(|node| self.pairs.get_mut(node));
@@ -386,7 +388,7 @@ impl EventLoop {
     }
 }
 
-/// Describes why a dial failed, for people: "connection refused".
+/// Returns a short reason for a failed dial, such as "connection refused".
 fn describe_dial_error(error: &DialError) -> String {
     let text = match error {
         DialError::WrongPeerId { .. } => "another node answers there".to_owned(),

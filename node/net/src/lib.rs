@@ -1,13 +1,14 @@
 //! Connections between nodes: libp2p over TCP with TLS.
 //!
-//! Two nodes have two connections, one for control and one for bulk data, so that a small frame never waits
-//! behind a chunk. Each connection carries one stream of length-prefixed frames. Separate tasks read and write
-//! the streams, outside the loop that drives libp2p.
+//! Two nodes share a pair of connections, one for control frames and one for bulk data, so that a
+//! small frame never waits behind a chunk. Each connection carries one stream of length-prefixed
+//! frames. Separate tasks read and write the streams, outside the event loop that drives libp2p.
 //!
-//! * `behaviour`: the purpose of each connection, towards libp2p
-//! * `task`: the loop; `pairs`: which connections between two nodes are kept
-//! * `transport`: setup of a connection; `socket`, `tls`, `single_stream`: its layers
-//! * `stream`: frames on one stream
+//! - `behaviour`: negotiates with libp2p whether a connection is for control or bulk data
+//! - `task`: the event loop
+//! - `pairs`: decides which connections between two nodes are kept
+//! - `transport`: sets up a connection from the layers `socket`, `tls` and `single_stream`
+//! - `stream`: reads and writes frames
 
 mod behaviour;
 mod bulk_frame;
@@ -37,43 +38,43 @@ use baton_host::connection_limit::ConnectionSource;
 pub use bulk_frame::BulkFrame;
 use stream::SendQueue;
 
-/// Events that may wait for the node's loop. When it lags, reading waits.
+/// Capacity of the event queue to the node's main loop. When the queue is full, reading from peers
+/// pauses.
 const EVENT_QUEUE_MAX: usize = 4096;
 
-/// Bytes of control frames that may wait for the node's loop: 16 of the longest, or thousands of usual ones.
+/// Limit for the control frames in that queue: 16 of the longest, or thousands of typical ones.
 const EVENT_QUEUE_BYTES_MAX: usize = 16 * CONTROL_FRAME_BYTES_MAX;
 
-/// Chunks that may wait to be written.
+/// Capacity of the queue of received chunks that wait to be written to disk.
 const BULK_EVENTS_MAX: usize = 1024;
 
-/// Bytes of chunks that may wait to be written to the disk: 2 of the longest, or hundreds of usual ones.
+/// Limit for the chunks in that queue: 2 of the longest, or hundreds of typical ones.
 const BULK_BYTES_MAX: usize = 2 * CHUNK_BYTES_MAX;
 
-/// Settings of the network.
 #[derive(Clone, Debug)]
 pub struct NetConfig {
     /// Seed of the node's Ed25519 key.
     pub key_seed: [u8; 32],
     /// Addresses to listen on. Port 0 takes any free port.
     pub listen: Vec<SocketAddr>,
-    /// Timeout for each step until a connection is usable: the handshakes of the transport, the opening of both
-    /// connections with their streams, and the peer's proof. Usually [`DEFAULT_OPEN_TIMEOUT`].
+    /// Timeout for each step until a connection is usable: the transport handshake, opening both
+    /// connections and their streams, and the peer's proof of membership. Usually
+    /// [`DEFAULT_OPEN_TIMEOUT`].
     pub open_timeout: Duration,
 }
 
-/// Usual timeout: enough for a handshake over a slow link and a busy processor, and short for a peer that only
-/// occupies a connection.
+/// Long enough for a handshake over a slow link on a busy machine, yet short enough that an idle
+/// stranger cannot hold a connection for long.
 pub const DEFAULT_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reason of an unneeded dial.
+/// The `reason` in [`NetEvent::DialFailed`] if the node is connected already.
 pub const CONNECTED_ALREADY: &str = "connected already";
 
-/// Event of the network.
 #[derive(Debug)]
 pub enum NetEvent {
     /// Both connections to a node are open.
     Connected {
-        /// Node, as proved by the transport.
+        /// Authenticated by the transport.
         node: NodeId,
         /// Address that was dialed, if this node dialed.
         address: Option<String>,
@@ -82,37 +83,27 @@ pub enum NetEvent {
     },
     /// Both connections are closed.
     Disconnected {
-        /// Disconnected node.
         node: NodeId,
-        /// Reason.
         reason: String,
     },
-    /// A dial has failed.
     DialFailed {
-        /// Dialed address.
         address: String,
-        /// Reason.
         reason: String,
     },
-    /// A control frame was received.
     Control {
-        /// Sender of the frame.
         from: NodeId,
-        /// Content of the frame.
         bytes: Vec<u8>,
-        /// Share of the bytes that may wait.
+        /// Holds this frame's share of the queue's byte limit until it is dropped.
         queue_permit: OwnedSemaphorePermit,
     },
     /// A chunk was handed to the socket.
     BulkSent {
-        /// Receiver of the chunk.
         to: NodeId,
         /// Sender's number for the chunk.
         ticket: u64,
     },
-    /// A chunk was not sent.
+    /// A chunk was canceled before it was sent.
     BulkDropped {
-        /// Receiver of the chunk.
         to: NodeId,
         /// Sender's number for the chunk.
         ticket: u64,
@@ -122,26 +113,18 @@ pub enum NetEvent {
 /// Chunk that was received.
 #[derive(Debug)]
 pub struct BulkEvent {
-    /// Sender of the chunk.
     pub from: NodeId,
-    /// The chunk.
     pub frame: BulkFrame,
-    /// Share of the bytes that may wait.
+    /// Holds this chunk's share of the queue's byte limit until it is dropped.
     pub queue_permit: OwnedSemaphorePermit,
 }
 
 /// Reason why the network could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
-    /// The node cannot listen on an address.
     #[error("cannot listen on {address}: {reason}; is another baton running, or set `listen`?")]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// System error.
-        reason: String,
-    },
-    /// libp2p refuses the key or its own configuration.
+    Listen { address: SocketAddr, reason: String },
+    /// libp2p rejects the key or its configuration.
     #[error("the transport cannot be set up: {0}")]
     Setup(String),
 }
@@ -156,7 +139,8 @@ pub struct NetHandle {
 
 pub(crate) type SendQueueMap = Arc<Mutex<BTreeMap<NodeId, SendQueue>>>;
 
-/// Request to the loop. The peer limits how many there are.
+/// Command to the event loop. The channel is unbounded, because the peer limits how many commands
+/// there are.
 pub(crate) enum NetCommand {
     Dial(String, Option<NodeId>),
     Disconnect(NodeId, String),
@@ -167,19 +151,14 @@ pub(crate) enum NetCommand {
 
 /// Network of one node, with the events that arrive from it.
 pub struct Net {
-    /// Handle to the network.
     pub handle: NetHandle,
     /// Events of connections, and control frames.
     pub events: mpsc::Receiver<NetEvent>,
-    /// Chunks. If they are not taken, their senders wait.
+    /// Received chunks. While this queue is full, the sending peers wait.
     pub bulk: mpsc::Receiver<BulkEvent>,
 }
 
 impl Net {
-    /// Starts to listen.
-    ///
-    /// # Errors
-    /// See [`NetError`].
     #[inline(never)] // a plain `async fn` is compiled in the caller's crate, with its level of optimization
     pub fn start(config: NetConfig) -> BoxFuture<'static, Result<Self, NetError>> {
         Box::pin(Self::listen(config))
@@ -203,7 +182,6 @@ impl Net {
 }
 
 impl NetHandle {
-    /// Returns the listen addresses.
     pub fn listen_addresses(&self) -> &[SocketAddr] {
         &self.listening
     }
@@ -236,14 +214,14 @@ impl NetHandle {
         let _ = self.commands.send(NetCommand::Disconnect(node, reason));
     }
 
-    /// Lets a node that has proved its membership send more than a few frames.
+    /// Lifts the limit of a few frames for a node that has proved its membership.
     pub fn admit(&self, node: NodeId) {
         self.with_send_queue(node, |send_queue| send_queue.admit());
         let _ = self.commands.send(NetCommand::Admit(node));
     }
 
-    /// Makes room for the connections of so many members. Their addresses get slots of their own, so that a flood from
-    /// elsewhere cannot keep them out.
+    /// Raises the connection limit for this many members. Their addresses get reserved slots, so
+    /// that a flood from other addresses cannot lock them out.
     pub fn reserve(&self, members: usize, addresses: impl IntoIterator<Item = IpAddr>) {
         let sources = addresses.into_iter().map(ConnectionSource::from).collect_set();
         let _ = self.commands.send(NetCommand::Reserve(members, sources));

@@ -1,9 +1,11 @@
-//! Choice of the connections between two nodes that are kept.
+//! Decides which pair of connections (control and bulk) two nodes keep.
 //!
-//! When two nodes dial each other at the same time there are four connections. Both ends keep the two that the
-//! node with the lower id has dialed. A node that dials later has lost its connections, so the new ones replace
-//! the old ones. The later dial may also come from another process with the same key, as on a cloned disk. Then
-//! the two processes replace each other in turn, and the leader hears both.
+//! If two nodes dial each other at the same time, there are four connections. Both ends keep the
+//! two that the node with the lower id has dialed. A node that dials later must have lost its
+//! connections, so the new pair replaces the old one.
+//!
+//! The later dial may also come from another process with the same key, as on a cloned disk. The
+//! two processes then keep replacing each other, and the leader hears from both.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,22 +17,21 @@ use libp2p::swarm::{ConnectionId, Stream};
 use super::DEFAULT_OPEN_TIMEOUT;
 use super::behaviour::ConnectionPurpose;
 
-/// Time after the completion of a pair in which an incoming dial may still have begun before it.
+/// For this long after a pair is complete, an incoming dial may have started earlier, and counts as
+/// simultaneous.
 const SETTLE_DURATION: Duration = DEFAULT_OPEN_TIMEOUT;
 
 /// Pair of connections to one node, complete or not.
 pub(super) struct ConnectionPair {
     /// Whether this node has dialed it.
     pub(super) outbound: bool,
-    /// Dialed address.
     pub(super) address: Option<String>,
     /// Highest level that both nodes understand.
     pub(super) level: Level,
     /// Number that distinguishes pairs to the same node.
     pub(super) generation: u64,
-    /// Connections by their purpose.
     pub(super) connections: BTreeMap<ConnectionPurpose, ConnectionId>,
-    /// Streams that wait for the other one of the pair.
+    /// Streams that wait for the pair's other stream to open.
     pub(super) waiting: BTreeMap<ConnectionPurpose, Stream>,
     /// Time since which both streams are open and in use.
     pub(super) complete_since: Option<Instant>,
@@ -42,14 +43,14 @@ impl ConnectionPair {
     }
 }
 
-/// Pairs of one node.
+/// This node's connection pairs, by peer.
 pub(super) struct ConnectionPairs {
     local_id: NodeId,
     pairs: BTreeMap<NodeId, ConnectionPair>,
     last_generation: u64,
 }
 
-/// Decision on a stream that was opened.
+/// What to do with a newly opened stream.
 pub(super) enum StreamDecision {
     /// The stream joins the existing pair, or a new one.
     Keep,
@@ -147,7 +148,7 @@ mod tests {
 
     const OTHER: NodeId = NodeId([5; 32]);
 
-    /// Returns the decision on a dial by a node that this node has dialed `ago` before.
+    /// Returns the decision on an incoming dial from a node that this node dialed `ago` earlier.
     fn inbound(me: u8, ago: Duration) -> StreamDecision {
         let (mut pairs, begun) = (ConnectionPairs::new(NodeId([me; 32])), Instant::now());
         let control = ConnectionPurpose::Control;

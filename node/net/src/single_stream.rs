@@ -1,6 +1,7 @@
-//! Multiplexer for libp2p that has only one stream: the connection itself.
+//! A libp2p multiplexer with only one stream: the connection itself.
 //!
-//! A real multiplexer would cut each chunk into small frames, copy them, and hide from the sender how much the socket has taken.
+//! A real multiplexer would cut each chunk into small frames, copy them, and hide from the sender
+//! how much the socket has accepted.
 
 use std::convert::Infallible;
 use std::io;
@@ -18,13 +19,14 @@ use super::socket;
 /// Encrypted connection.
 type Connection = TlsStream<TcpStream>;
 
-/// Most bytes of a TLS record on the wire (RFC 8446, section 5.2). So many may have left the socket and not be readable yet.
+/// Maximum size of a TLS record on the wire (RFC 8446, section 5.2). This many bytes may have been
+/// read from the socket, and not be decrypted yet.
 const RECORD_BYTES_MAX: usize = 5 + 16 * 1024 + 256;
 
-/// Most bytes that gather in a socket before its reader is woken.
+/// Maximum number of bytes that accumulate in a socket before its reader is woken.
 const LOW_WATER_BYTES_MAX: usize = 256 * 1024;
 
-/// Half of a connection that libp2p keeps. It ends together with its stream.
+/// The part of a connection that libp2p keeps. It closes when its [`Stream`] is dropped.
 pub(super) struct SingleStreamMuxer {
     /// Stream, until libp2p has asked for it.
     stream: Option<Stream>,
@@ -32,9 +34,11 @@ pub(super) struct SingleStreamMuxer {
     stream_dropped: oneshot::Receiver<Infallible>,
 }
 
-/// Half of a connection that carries the bytes. Reading fails once libp2p has closed the connection.
+/// The part of a connection that carries the bytes. Reading fails once libp2p has closed the
+/// connection.
 ///
-/// A reader must ask only for bytes that are certain to come, because it is not woken for a small part of them.
+/// A read buffer must not be larger than the bytes that are certain to arrive, because the reader
+/// is not woken for a small part of it.
 pub(super) struct Stream {
     connection: Connection,
     muxer: oneshot::Sender<Infallible>,
@@ -56,7 +60,8 @@ impl SingleStreamMuxer {
         }
     }
 
-    /// Hands out the stream once, as an outgoing one on the dialer and as an incoming one on the listener.
+    /// Hands out the stream once, as an outgoing one on the dialer and as an incoming one on the
+    /// listener.
     fn take(&mut self, is_outgoing: bool) -> Poll<io::Result<Stream>> {
         let stream = self.stream.take_if(|_| is_outgoing == self.is_dialer);
         stream.map_or(Poll::Pending, |stream| Poll::Ready(Ok(stream)))
@@ -90,8 +95,9 @@ impl StreamMuxer for SingleStreamMuxer {
 }
 
 impl Stream {
-    /// Lets the reader sleep until most of the bytes that it wants have arrived. On a slow link, it would otherwise wake for each
-    /// packet, which costs more than decrypting, hashing and writing the chunk.
+    /// Lets the reader sleep until most of the bytes that it wants have arrived. On a slow link, it
+    /// would otherwise wake for each packet, which costs more than decrypting, hashing and writing
+    /// the chunk.
     fn set_low_water(&mut self, requested: usize) {
         let certain = requested.saturating_sub(RECORD_BYTES_MAX).clamp(1, LOW_WATER_BYTES_MAX);
         if std::mem::replace(&mut self.low_water_bytes, certain) != certain {
@@ -109,7 +115,8 @@ impl AsyncRead for Stream {
         if self.muxer.poll_canceled(context).is_ready() {
             return Poll::Ready(Err(closed_error()));
         }
-        // TLS has a long text for a peer that has closed its socket without a word, as all nodes do.
+        // TLS has a long error message for a peer that closes its socket without `close_notify`,
+        // which all nodes do.
         let shorten = |error: io::Error| match error.kind() {
             io::ErrorKind::UnexpectedEof => closed_error(),
             _ => error,

@@ -1,4 +1,7 @@
-//! Frames on one stream, and their queues.
+//! Reads and writes the frames on a peer's two streams, and queues outgoing frames.
+//!
+//! Until a peer has proved its membership and is admitted, it may send only a few small control
+//! frames.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,28 +21,31 @@ use super::bulk_frame::BULK_HEADER_BYTES;
 use super::event_loop::EventChannels;
 use super::{BulkEvent, BulkFrame, NetEvent};
 
-/// Control frames that may wait for one peer: some seconds of a busy mesh.
+/// Control frames queued for one peer: a few seconds' worth in a busy mesh.
 const CONTROL_QUEUE_MAX: usize = 4096;
 
-/// Bytes of control frames that may wait for one peer: a few of the longest, or thousands of usual ones.
+/// Bytes of control frames queued for one peer: a few of the longest, or thousands of typical ones.
 const CONTROL_QUEUE_BYTES_MAX: usize = 8 * CONTROL_FRAME_BYTES_MAX;
 
-/// Chunks that may wait for one peer: more than the swarm has under way to it, even of the smallest.
+/// Chunks queued for one peer: more than the swarm ever has in flight to it, even with the smallest
+/// chunks.
 const BULK_QUEUE_MAX: usize = 1024;
 
 /// Frames that a peer may send before it has proved its membership: the proof, and little else.
 const UNPROVEN_FRAMES_MAX: u32 = 8;
 
-/// Largest of these frames in bytes. Longer ones are not read before the proof.
+/// Maximum size of a frame from an unproven peer. A longer frame is not read until the peer is
+/// admitted.
 const UNPROVEN_FRAME_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of a chunk that are written together with its header. With it, they fill two records of TLS.
+/// Bytes of a chunk that are written together with its header, so that both fill exactly two TLS
+/// records.
 const FIRST_WRITE_BYTES: usize = 2 * 16 * 1024 - 4 - BULK_HEADER_BYTES;
 
-/// Bytes up to which small chunks that are waiting go into one write.
+/// Small queued chunks are combined into one write until it has this size.
 const WRITE_BATCH_BYTES: usize = 64 * 1024;
 
-/// Control frame in a queue, with its share of the queue's bytes.
+/// Holds its share of the queue's byte limit until it is dropped.
 struct QueuedFrame {
     frame: Vec<u8>,
     _permit: OwnedSemaphorePermit,
@@ -119,7 +125,8 @@ pub(super) async fn run(
     let (bulk_in, bulk_out) = bulk.split();
     let SendQueueReceiver { control, bulk, canceled, admitted } = receiver;
     let admitted = Admission { admitted, deadline: Instant::now() + admission_timeout };
-    // Each direction of each stream has a task, so that a peer that reads slowly does not hold up what it sends.
+    // Each direction of each stream has its own task, so that a peer that reads slowly does not
+    // delay the frames that it sends.
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(read_control(node, control_in, channels.clone(), admitted.clone()));
     tasks.spawn(write_control(control_out, control));
@@ -215,8 +222,8 @@ async fn forward_control(channels: &EventChannels, from: NodeId, bytes: Vec<u8>)
     Ok(())
 }
 
-/// Waits until a queue has room for a received frame. A frame that is still arriving takes none, because a slow
-/// peer would block the others.
+/// Waits until a queue has space for a received frame. Space is reserved only once the frame is
+/// complete, because otherwise a slow peer would block the others.
 async fn reserve_queue_bytes(
     bytes: usize,
     room: &Arc<Semaphore>,
@@ -284,7 +291,8 @@ async fn write_bulk(
                 let _ = events.send(NetEvent::BulkDropped { to, ticket }).await;
                 break;
             }
-            // Alone, the header would take a packet of its own, and wake the receiver for nothing.
+            // Written alone, the header would take a packet of its own and wake the receiver
+            // needlessly.
             let (start, rest) = frame.bytes.split_at(frame.bytes.len().min(FIRST_WRITE_BYTES));
             buffer.extend_from_slice(&frame.header());
             buffer.extend_from_slice(start);

@@ -1,4 +1,4 @@
-//! Tests with peers that keep to libp2p but break the rest of the protocol.
+//! Tests with peers that speak libp2p correctly, but violate the rest of the protocol.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -30,8 +30,8 @@ fn address(net: &Net) -> Multiaddr {
     Multiaddr::from(std::net::Ipv4Addr::LOCALHOST).with(Protocol::Tcp(port))
 }
 
-/// Connects to `net` with a key. Returns a future that ends once `net` has closed the connection. `purpose` is the stream that the
-/// peer opens, if any.
+/// Connects to `net` with a key. Returns a future that ends once `net` has closed the connection.
+/// `purpose` is the stream that the peer opens, if any.
 async fn connect_peer(net: &Net, key: &Keypair, purpose: Option<&str>) -> BoxFuture<'static, ()> {
     let mut transport = transport::build(key, LONG_TIMEOUT, ConnectionLimiter::new(1)).unwrap();
     let options = DialOpts { role: Endpoint::Dialer, port_use: PortUse::New };

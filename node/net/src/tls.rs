@@ -1,6 +1,7 @@
-//! libp2p's TLS, but with AES where the processor has instructions for it.
+//! libp2p's TLS, changed to prefer AES if the CPU has instructions for it.
 //!
-//! libp2p prefers ChaCha20, and has no setting for that. The dialer's order of ciphers decides, so only the dialer differs here.
+//! libp2p prefers ChaCha20, and has no setting for that. The dialer's cipher order decides, so only
+//! the dialer's configuration is custom.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -21,10 +22,10 @@ use libp2p::core::upgrade::InboundConnectionUpgrade as _;
 use libp2p::identity::Keypair;
 use libp2p::tls::{self, TlsStream, UpgradeError, certificate};
 
-/// Key of the peer, and the encrypted connection.
+/// The authenticated peer and the encrypted connection.
 type HandshakeResult<C> = Result<(PeerId, TlsStream<C>), UpgradeError>;
 
-/// Settings of a handshake in which both ends prove their keys.
+/// TLS configuration in which both ends authenticate with their node keys.
 #[derive(Clone)]
 pub(super) struct Tls {
     listener: tls::Config,
@@ -52,7 +53,7 @@ impl Tls {
         Ok(Self { listener, dialer: Arc::new(dialer).into() })
     }
 
-    /// Shakes hands as the listener.
+    /// Runs the handshake as the listener.
     pub(super) async fn accept<C>(self, socket: C) -> HandshakeResult<C>
     where
         C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -60,7 +61,7 @@ impl Tls {
         self.listener.upgrade_inbound(socket, "").await
     }
 
-    /// Shakes hands as the dialer.
+    /// Runs the handshake as the dialer.
     pub(super) async fn connect<C: AsyncRead + AsyncWrite + Unpin>(
         self,
         socket: C,
@@ -85,7 +86,8 @@ fn has_aes_instructions() -> bool {
     false
 }
 
-/// Verifier that leaves every check to libp2p, whose own verifier is private.
+/// Delegates every check to libp2p's certificate functions. It exists because libp2p's own verifier
+/// is private.
 #[derive(Debug)]
 struct KeyVerifier;
 

@@ -1,4 +1,5 @@
-//! Transport of a connection: TCP, then TLS.
+//! Sets up a connection: TCP, then TLS, with a timeout and a limit on concurrent incoming
+//! handshakes.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -24,11 +25,11 @@ use super::tls::Tls;
 use baton_host::connection::set_options;
 use baton_host::connection_limit::ConnectionLimiter;
 
-/// Connection whose peer is known by its key.
+/// An authenticated peer and its connection.
 type Connection = (PeerId, StreamMuxerBox);
 
-/// Returns the transport of the node that has `key`. Each connection must be usable `timeout` that time.
-/// A connection from outside needs one of the `handshake_slots` until then.
+/// Builds the transport for the node with `key`. Each connection must be usable before the timeout.
+/// Until then, an incoming connection occupies one of the handshake slots.
 pub(super) fn build(
     key: &Keypair,
     timeout: Duration,
@@ -41,7 +42,7 @@ pub(super) fn build(
     Ok(LimitedTransport { transport, handshake_slots }.boxed())
 }
 
-/// Makes a TCP connection usable. Nothing is negotiated, because all nodes use the same layers.
+/// Upgrades a TCP connection. No layer is negotiated, because all nodes use the same ones.
 async fn set_up(stream: TcpStream, is_dialer: bool, tls: Tls) -> io::Result<Connection> {
     set_options(&stream.0);
     let secured = if is_dialer {
@@ -54,7 +55,6 @@ async fn set_up(stream: TcpStream, is_dialer: bool, tls: Tls) -> io::Result<Conn
     Ok((peer, StreamMuxerBox::new(SingleStreamMuxer::new(stream, is_dialer))))
 }
 
-/// IP address of a peer, from the address that libp2p has for it.
 pub(super) fn ip_address(address: &Multiaddr) -> IpAddr {
     match address.iter().next() {
         Some(Protocol::Ip4(ip)) => ip.into(),
@@ -64,7 +64,7 @@ pub(super) fn ip_address(address: &Multiaddr) -> IpAddr {
     }
 }
 
-/// Transport that limits the connections from outside that are being set up.
+/// Limits the number of incoming connections that are being set up.
 struct LimitedTransport {
     transport: Boxed<Connection>,
     handshake_slots: ConnectionLimiter,

@@ -1,6 +1,10 @@
-//! Work of the commands that set servers up. It needs a person's `sudo`, so no daemon does it.
+//! Implements the commands that set up servers. They need an admin's `sudo`, so the daemon does not
+//! run them.
 //!
-//! * [`provisioning`]: packages, sites and units for a group; [`adoption`]: services that ran before baton; [`admission`]: tokens and signing keys
+//! - [`provisioning`] installs the packages, sites and units for a group.
+//! - [`adoption`] takes over services that ran before baton.
+//! - [`conversion`] moves an adopted service into baton's own units.
+//! - [`admission`] issues join tokens and signing keys.
 
 pub mod admission;
 pub mod adoption;

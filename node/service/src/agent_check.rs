@@ -1,12 +1,12 @@
-//! Answers to HAProxy's agent-check, which report the services of this node.
+//! Responds to HAProxy's agent-check with the state of this node's services.
 //!
-//! HAProxy connects every few seconds, may send a line (`agent-send`), and reads one line of keywords
-//! (configuration manual, section 5.2, "agent-check"). Baton sends only the keywords for weight and operational
-//! state. `ready`, `drain` and `maint` belong to the operator: `ready` would undo a MAINT that a person has
-//! set.
+//! HAProxy connects every few seconds, may send a line (`agent-send`), and reads one line of
+//! keywords (configuration manual, section 5.2, "agent-check"). baton sends only the keywords for
+//! weight and operational state. `ready`, `drain` and `maint` are left to the admin: `ready` would
+//! undo a MAINT that an admin has set.
 //!
-//! An agent that cannot be reached is no error to HAProxy, which then keeps the last state. So while the state
-//! of a service is unknown, the connection is closed without an answer.
+//! If HAProxy cannot reach an agent, it keeps the last state. So while the state of a service is
+//! unknown, the connection is closed without a response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -28,8 +28,8 @@ use super::check_history::{CheckHistory, CheckKind};
 use super::{check_request, http_check};
 use baton_host::connection_limit::ConnectionLimiter;
 
-/// Connections that are answered at the same time. HAProxy asks every two seconds and hangs up at once, so even
-/// many balancers stay far below.
+/// Limit on concurrent connections. HAProxy checks every two seconds and disconnects at once, so
+/// even many balancers stay far below it.
 const CONNECTIONS_MAX: usize = 256;
 
 /// Connections that the kernel holds until they are accepted.
@@ -38,35 +38,37 @@ const BACKLOG: u32 = 1024;
 /// Timeout for the client's line. Most clients send none.
 const LINE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Timeout for the line of a daemon that steers nginx. It always names an instance, and gives up sooner than this. If it were busy and got
-/// the answer for no name, it would take the idle first slot's state for that of the second.
+/// Timeout for the line of a daemon that selects upstreams for nginx. Such a daemon always names an
+/// instance, and gives up sooner than this. With a short timeout, a busy daemon would get the
+/// response for "no name", and mistake the state of the idle first slot for that of the second.
 const STEERING_LINE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Bytes of the client's line that are read. A group's name is shorter.
+/// Limit on the client's line. Every group name is shorter.
 const LINE_BYTES_MAX: usize = 128;
 
-/// Timeout for sending the answer, and for the client to hang up after it.
+/// Timeout for sending the response, and for the client to disconnect afterwards.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pause after a connection could not be accepted, for example for lack of descriptors.
+/// Delay after a failed `accept`, for example when file descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Characters of a reason that are sent. The statistics page shows no more.
+/// HAProxy's statistics page shows no more of a reason than this.
 const REASON_CHARS_MAX: usize = 80;
 
-/// State of a service as reported to HAProxy. The later in this list, the worse.
+/// State of a service as reported to HAProxy. The variants are ordered from best to worst.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AgentState {
-    /// The service gets requests, by this share of its configured weight.
+    /// The service gets requests, at this percentage of its configured weight.
     Up {
-        /// Share from 0 to 100. More is sent as 100.
+        /// From 0 to 100. Larger values are sent as 100.
         weight_percent: u8,
     },
     /// The service gets no new clients. Sticky sessions go on.
     Drain,
     /// The service gets no further clients, not even sticky ones.
     DownDrain,
-    /// The other slot serves. The weight of 0 outlasts a restart of HAProxy, even while this daemon does not answer.
+    /// The other slot is serving. The weight of 0 survives a restart of HAProxy, even while this
+    /// daemon is unreachable.
     Idle,
     /// The service must not be used.
     Down {
@@ -87,25 +89,25 @@ impl fmt::Display for AgentState {
     }
 }
 
-/// Makes a reason one line. A line end in it would end the answer.
+/// Reduces a reason to one line, because a line break would end the response.
 pub(super) fn one_line(reason: &str) -> String {
     let plain = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
     reason.trim().chars().take(REASON_CHARS_MAX).map(plain).collect()
 }
 
-/// States of the instances, and the questions about them.
+/// States of the instances, and the checks that balancers have sent for them.
 #[derive(Debug, Default)]
 struct AgentData {
     states: BTreeMap<InstanceName, AgentState>,
     releases: BTreeMap<InstanceName, ReleaseId>,
     history: CheckHistory,
-    /// Addresses of daemons that steer nginx, at most [`CONNECTIONS_MAX`].
+    /// Addresses of the daemons that select upstreams for nginx, at most [`CONNECTIONS_MAX`].
     nginx_daemons: BTreeSet<IpAddr>,
 }
 
 type SharedAgentData = Arc<Mutex<AgentData>>;
 
-/// Listener that answers for this node's groups until it is dropped.
+/// Listener that responds to checks of this node's groups until it is dropped.
 #[derive(Debug)]
 pub struct AgentCheck {
     states: SharedAgentData,
@@ -114,10 +116,8 @@ pub struct AgentCheck {
 }
 
 impl AgentCheck {
-    /// Listens on `address`. A group gets no answer before its first [`Self::set`].
-    ///
-    /// # Errors
-    /// The address cannot be bound.
+    /// Listens on `address`. Checks of a group get no response before the first [`Self::set`] for
+    /// it.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let listener = match address.ip() == Ipv6Addr::UNSPECIFIED {
             true => listen_dual_stack(address.port())?,
@@ -129,12 +129,10 @@ impl AgentCheck {
         Ok(Self { states, address, server_task: serving })
     }
 
-    /// Returns the listen address.
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }
 
-    /// Sets the reported state.
     pub fn set(&self, instance: InstanceName, state: AgentState) {
         lock(&self.states).states.insert(instance, state);
     }
@@ -144,7 +142,7 @@ impl AgentCheck {
         lock(&self.states).releases.insert(instance, release);
     }
 
-    /// Returns whether balancers check a group only for the whole server.
+    /// Returns whether balancers check a group only per server, and never per slot.
     pub fn is_checked_as_whole(&self, group: &GroupName) -> bool {
         lock(&self.states).history.checks_only_whole_server(Instant::now(), group)
     }
@@ -156,12 +154,13 @@ impl Drop for AgentCheck {
     }
 }
 
-/// Locks the states. A panic leaves them whole, because each change is one step.
+/// Ignores poisoning: each change is a single step, so a panic leaves the data consistent.
 fn lock(states: &SharedAgentData) -> std::sync::MutexGuard<'_, AgentData> {
     states.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Listens on all addresses, whatever `net.ipv6.bindv6only` says. The kernel may be without IPv6.
+/// Listens on all addresses, regardless of `net.ipv6.bindv6only`. Falls back to IPv4 if the kernel
+/// has no IPv6.
 fn listen_dual_stack(port: u16) -> io::Result<TcpListener> {
     let (socket, address) = match TcpSocket::new_v6() {
         Ok(socket) => {
@@ -183,7 +182,7 @@ async fn serve(listener: TcpListener, states: SharedAgentData) {
             continue;
         };
         let states = states.clone();
-        // A client that hangs up early asks again in two seconds.
+        // A client that disconnects early retries in two seconds.
         let response = async move { respond(stream, from.ip(), &states).await };
         let response = timeout(STEERING_LINE_TIMEOUT + 2 * RESPONSE_TIMEOUT, response);
         tokio::spawn(places.serve(from.ip(), response));
@@ -210,7 +209,7 @@ async fn respond(mut stream: TcpStream, from: IpAddr, states: &SharedAgentData) 
     };
     stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await?;
-    // Closing with unread bytes would reset the connection, and might discard the answer.
+    // Closing with unread bytes would reset the connection, and might discard the response.
     let mut rest = [0; LINE_BYTES_MAX];
     let hang_up = async { while let Ok(1..) = stream.read(&mut rest).await {} };
     let _ = timeout(RESPONSE_TIMEOUT, hang_up).await;
@@ -233,8 +232,11 @@ async fn read_line(stream: &mut TcpStream, limit: Duration) -> String {
     String::from_utf8_lossy(&bytes).lines().next().unwrap_or_default().trim().to_owned()
 }
 
-/// Returns the state of the group that the line names. Without a name, returns the worst state of all groups.
-/// An unknown name is a mistake in a configuration, or this daemon has just started: then there is no answer.
+/// Returns the state of the group that the line names, or the worst state of all groups if the line
+/// is empty.
+///
+/// Returns `None` for an unknown name, which means a configuration mistake or that this daemon has
+/// just started.
 fn state_for(line: &str, states: &SharedAgentData) -> Option<AgentState> {
     let AgentData { states, history: askers, .. } = &mut *lock(states);
     if line.is_empty() {
@@ -257,7 +259,8 @@ impl AgentData {
         self.nginx_daemons.insert(from);
     }
 
-    /// Returns the state for a health path: that of one slot for `web:1` and `web:2`, and otherwise that of the whole server.
+    /// Returns the state for a health path: that of one slot for `web:1` and `web:2`, and otherwise
+    /// that of the whole server.
     fn health(&mut self, path: &str) -> Option<AgentState> {
         let (path, now) =
             (path.split('?').next().unwrap_or_default().trim_end_matches('/'), Instant::now());
@@ -274,7 +277,7 @@ impl AgentData {
             .filter(|it: &InstanceName| groups.contains(&it.name))?;
         let kind = match name.slot {
             Slot::Second => CheckKind::SecondSlot,
-            // Beside checks of `web:2`, `web` has always stood for the first slot.
+            // If a balancer also checks `web:2`, plain `web` means the first slot.
             Slot::First
                 if path.ends_with(":1") || self.history.checks_second_slot(now, &name.name) =>
             {
@@ -290,7 +293,6 @@ impl AgentData {
         }
     }
 
-    /// Returns the state of the slot that serves best.
     fn best_slot_state(&self, group: &GroupName) -> Option<&AgentState> {
         Slot::BOTH
             .iter()
@@ -320,7 +322,6 @@ mod tests {
         agent
     }
 
-    /// Sends `line` and returns the answer.
     async fn query(agent: &AgentCheck, line: &str) -> String {
         let mut stream = TcpStream::connect(agent.local_addr()).await.unwrap();
         stream.write_all(line.as_bytes()).await.unwrap();

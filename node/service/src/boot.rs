@@ -1,7 +1,9 @@
-//! Start of the services when the machine boots.
+//! Keeps stale services from starting when the machine boots. A service is stale if this server has
+//! missed a rollout.
 //!
-//! Their units wait for `baton-boot.service`, which ends when the daemon deletes a file, or after 10 s. Before that, the daemon
-//! marks the units of stale services, and systemd then skips these. All files lie in `/run`, so the next boot begins anew.
+//! Service units wait for `baton-boot.service`, which finishes when the daemon deletes a file, or
+//! after 10 s. Before that, the daemon writes a marker file for the unit of each stale service, and
+//! systemd skips marked units. All files are in `/run`, so each boot starts clean.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,13 +14,14 @@ use baton_api::systemctl::systemctl_output;
 use baton_files::access::FileAccess;
 use baton_host::config::GroupConfig;
 
-/// Directory of the marks, each named after its unit, with the name of the group in it.
+/// Each marker file is named after its unit, and contains the name of the group.
 const MARKER_DIR: &str = "/run/baton-boot";
 
 /// File that exists while the units wait.
 const WAIT_FILE: &str = "/run/baton-boot/waits";
 
-/// Lines for the section `[Unit]` of each unit that runs a release. They do nothing without baton's package.
+/// Lines for the `[Unit]` section of each unit that runs a release. They have no effect unless
+/// baton's package is installed.
 pub(crate) const UNIT_LINES: &str =
     "After=baton-boot.service\nConditionPathExists=!/run/baton-boot/%n\n";
 
@@ -38,19 +41,21 @@ pub fn resume<'a>(stale: impl Iterator<Item = (&'a GroupName, &'a GroupConfig)>)
     let _ = fs::remove_file(WAIT_FILE); // the time may be up
 }
 
-/// Keeps the workers of a group from starting. Its maintenance may have begun while this server was off.
+/// Keeps the workers of a group from starting. Its maintenance may have begun while this server was
+/// off.
 pub fn hold_workers(group: &GroupName, config: &GroupConfig) {
     if let Err(error) = hold_back(group, config, &config.workers) {
         tracing::error!(%group, error, "the workers run for a moment, in spite of the maintenance");
     }
 }
 
-/// Marks these units, and the workers that baton has written.
+/// Marks `units` and the worker units that baton has generated.
 fn hold_back(group: &GroupName, config: &GroupConfig, units: &[String]) -> Result<(), String> {
     let belongs_to_group = |unit: &&str| {
         units.iter().any(|it| it == unit) || unit.starts_with(&config.unit.worker_prefix())
     };
-    // A unit that a person has disabled has no job, and must stay free to be started by hand.
+    // A unit that an admin has disabled has no job, and it must remain possible to start it by
+    // hand.
     let jobs = systemctl_output(&["list-jobs", "--no-legend", "--full"])?;
     let waiting =
         jobs.lines().filter_map(|line| line.split_whitespace().nth(1)).filter(belongs_to_group);
@@ -65,12 +70,14 @@ fn marker_path(unit: &str) -> PathBuf {
     Path::new(MARKER_DIR).join(unit)
 }
 
-/// Returns whether a unit is inactive because baton has held it back, and not because a person has stopped it.
+/// Returns whether a unit is inactive because baton has held it back, and not because an admin has
+/// stopped it.
 pub(crate) fn is_held_back(unit: &str) -> bool {
     marker_path(unit).exists()
 }
 
-/// Lets the units of a group start again, except `other_slot`, which stays as it is until its own start.
+/// Lets the units of a group start again, except `other_slot`, which stays as it is until its own
+/// start.
 pub fn unblock_group(group: &GroupName, other_slot: Option<&str>) {
     for entry in fs::read_dir(MARKER_DIR).into_iter().flatten().flatten() {
         let belongs_to_group =
@@ -81,7 +88,6 @@ pub fn unblock_group(group: &GroupName, other_slot: Option<&str>) {
     }
 }
 
-/// Lets one unit start again.
 pub(crate) fn unblock_unit(unit: &str) {
     let _ = fs::remove_file(marker_path(unit)); // most have none
 }

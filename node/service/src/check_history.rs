@@ -1,14 +1,14 @@
-//! Ways in which balancers have lately asked for each group. They show whether a balancer can tell the two slots apart.
+//! Recent health checks that balancers have sent for each group. They show whether a balancer
+//! distinguishes the two slots.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use baton_base::id::GroupName;
 
-/// Time for which a question counts. The slowest checks of a cloud come every five minutes.
+/// How long a check is remembered. The slowest cloud balancers check every five minutes.
 const CHECK_TTL: Duration = Duration::from_secs(11 * 60);
 
-/// Kind of a question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CheckKind {
     /// Health path of the whole server.
@@ -21,7 +21,7 @@ pub(crate) enum CheckKind {
     Agent,
 }
 
-/// Times of the last two questions of each kind. A single one may be a person's.
+/// Times of the last two checks of each kind. A single check may have been sent by hand.
 #[derive(Debug, Default)]
 pub(crate) struct CheckHistory(BTreeMap<(GroupName, CheckKind), (Option<Instant>, Instant)>);
 

@@ -1,7 +1,8 @@
-//! First line of a balancer's HTTP check. The fuzzer includes this file, so it uses nothing else of this crate.
+//! Parses the first line of a balancer's HTTP check. The fuzzer includes this file, so it must not
+//! use the rest of this crate.
 
-/// Returns the group that an HTTP request asks for, empty for all groups; `None` if the line is no such
-/// request.
+/// Returns the group that an HTTP request line names, or an empty string for all groups. Returns
+/// `None` unless the line is a GET or HEAD request.
 pub(super) fn requested_group(line: &str) -> Option<&str> {
     let (method, rest) = line.split_once(' ')?;
     let (target, _) = rest.split_once(' ')?;

@@ -1,4 +1,4 @@
-//! Short command whose end is waited for. Nothing that it has started is left afterwards.
+//! Runs a short command to completion, and then kills any processes that it has left behind.
 
 use core::fmt;
 use std::process::{ExitStatus, Stdio};
@@ -13,40 +13,38 @@ use tracing::Instrument as _;
 
 use super::secrets::SecretRedactor;
 
-/// Characters of a line of output that a report or the log quotes.
+/// Limit on a line of output that is quoted in a report or in the log.
 const QUOTED_CHARS_MAX: usize = 200;
 
-/// Last lines that a report quotes. The very last one of an exception is often a bracket.
+/// Number of final lines that a report quotes. One is not enough: the last line of an exception is
+/// often just a bracket.
 const QUOTED_LINES: usize = 5;
 
-/// Bytes of a line of output that are kept. Secrets must be found in it before it is shortened.
+/// Limit on a buffered line of output. It is generous, because secrets must be redacted before the
+/// line is shortened.
 const LINE_BYTES_MAX: usize = 16 * 1024;
 
 /// Lines of each output stream that [`run_logged`] writes to the daemon's log.
 const LOGGED_LINES_MAX: usize = 100;
 
-/// Time for output to arrive after a command has ended. A process that still holds the pipe then was started by
-/// the command, and is killed.
+/// How long to wait for output after a command has exited. A process that still holds the pipe then
+/// was started by the command, and is killed.
 const OUTPUT_GRACE: Duration = Duration::from_millis(100);
 
-/// Command that has ended.
 #[derive(Debug)]
 pub struct CommandExit {
-    /// Way in which it has ended.
     pub status: ExitStatus,
-    /// Last lines that the command wrote: to its standard error, or else to its standard output.
+    /// Last lines of stderr, or of stdout if stderr was empty.
     lines: Vec<String>,
 }
 
 impl CommandExit {
-    /// Describes the end without the secrets in the command's output.
     pub(crate) fn describe_redacted(self, secrets: &SecretRedactor) -> String {
         Self { lines: self.lines.iter().map(|line| secrets.redact(line)).collect(), ..self }
             .to_string()
     }
 }
 
-/// Returns the beginning of a line, as far as reports quote it.
 pub(crate) fn truncate_line(line: &str) -> String {
     line.chars().take(QUOTED_CHARS_MAX).collect()
 }
@@ -64,12 +62,13 @@ impl fmt::Display for CommandExit {
     }
 }
 
-/// Runs a command to its end. Dropping the future kills it.
+/// Runs a command to completion. Dropping the future kills it.
 pub async fn run(command: Command) -> std::io::Result<CommandExit> {
     run_with(command, None).await
 }
 
-/// Runs a command like [`run`], and writes the first lines of its output to the daemon's log, without the `secrets`.
+/// Like [`run`], but also writes the first lines of output to the daemon's log, with `secrets`
+/// redacted.
 pub async fn run_logged(
     command: Command,
     secrets: &SecretRedactor,
@@ -102,7 +101,8 @@ async fn collect_lines(reader: JoinHandle<Option<Vec<String>>>) -> Option<Vec<St
     lines.ok()?.ok()?
 }
 
-/// Returns the last lines that are not empty, if there is any. Reads everything, so that a command with much output does not hang.
+/// Returns the last non-empty lines, or `None` if there are none. Reads all output, so that the
+/// command never blocks on a full pipe.
 async fn read_last_lines(
     reader: Option<impl AsyncRead + Unpin>,
     log_redactor: Option<SecretRedactor>,
@@ -139,7 +139,7 @@ fn non_empty_line(line: &[u8]) -> Option<String> {
     (!line.is_empty()).then_some(line)
 }
 
-/// Kills a command and what it started, when the command has ended or its time is up.
+/// Kills the process group of a command, after the command has exited or timed out.
 struct KillGroupOnDrop(Option<Pid>);
 
 impl KillGroupOnDrop {

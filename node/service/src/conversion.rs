@@ -1,7 +1,9 @@
-//! Record of an adopted service whose units baton now writes. It is root's file, like `node.toml`, which names it as `converted`.
+//! Record of an adopted service that was converted to units that baton generates. Like `node.toml`,
+//! whose key `converted` names it, the file belongs to root.
 //!
-//! It has what only a server may grant, such as limits and files of variables. It also has the commands, so that a release without `[run]`
-//! still starts, as in a rollback.
+//! The record holds the settings that only a server may grant, such as limits and env files. It
+//! also holds the commands, so that a release without `[run]` still starts, for example in a
+//! rollback.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,11 +16,11 @@ use serde::{Deserialize, Serialize};
 use crate::launch::Launcher;
 use baton_host::config::UnitConfig;
 
-/// Units that a service had.
+/// Units that a service had before its conversion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Conversion {
-    /// User of all of them.
+    /// User that all the units ran as.
     pub user: String,
     /// Value that `show_release` had.
     pub show_release: bool,
@@ -28,11 +30,10 @@ pub struct Conversion {
     pub workers: BTreeMap<WorkerName, FormerUnit>,
 }
 
-/// Unit that a person has written.
+/// Unit that an admin had written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FormerUnit {
-    /// Name of the unit.
     pub unit: String,
     /// Whether it started at boot.
     pub was_enabled: bool,
@@ -42,9 +43,10 @@ pub struct FormerUnit {
     pub env: BTreeMap<String, String>,
     /// Number of the signal that stops it.
     pub stop_signal: i32,
-    /// Time for that.
+    /// Stop timeout.
     pub stop_seconds: u64,
-    /// Lines for the section `[Service]`. They come before those of baton, which therefore override them.
+    /// Lines for the `[Service]` section. They come before baton's lines, so baton's lines override
+    /// them.
     pub lines: Vec<String>,
 }
 
@@ -60,10 +62,6 @@ impl FormerUnit {
 }
 
 impl Conversion {
-    /// Reads the record.
-    ///
-    /// # Errors
-    /// The file is missing or wrong.
     pub fn load(file: &Path) -> Result<Self, String> {
         let text = baton_host::config::read(file)
             .map_err(|error| format!("{}: {error}", file.display()))?;
@@ -75,7 +73,7 @@ impl Conversion {
         [&self.service].into_iter().chain(self.workers.values())
     }
 
-    /// Gives the former commands to a release that has none.
+    /// Fills in the former commands for a release that has none.
     pub(crate) fn complete(&self, spec: &ServiceSpec) -> ServiceSpec {
         let mut spec = ServiceSpec { run: self.service.run(), ..spec.clone() };
         for (name, unit) in &self.workers {
@@ -90,7 +88,8 @@ impl Launcher {
         self.config.converted.as_deref().map(Conversion::load).transpose()
     }
 
-    /// Returns the lines that a unit takes over. Tasks and new workers get those of the service.
+    /// Returns the lines that a unit inherits from its former unit. Tasks and new workers inherit
+    /// the lines of the service.
     pub(crate) fn inherited_lines(&self, unit: &UnitConfig) -> Result<String, String> {
         let Some(Conversion { service, workers, .. }) = self.conversion()? else {
             return Ok(String::new());
@@ -103,10 +102,8 @@ impl Launcher {
     }
 }
 
-/// Lets the next daemon start the service and its workers anew, in whichever units it then has. `dir` has the state of the group.
-///
-/// # Errors
-/// A file cannot be deleted.
+/// Makes the next daemon restart the service and its workers, in whichever units it then uses.
+/// `dir` is the state directory of the group.
 pub fn forget_start(dir: &Path) -> std::io::Result<()> {
     crate::adopted::AdoptionRecord::remove(dir)?;
     let files =

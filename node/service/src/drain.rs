@@ -1,12 +1,12 @@
-//! Connections that a service still has, from the kernel.
+//! Lists the open connections of a service, to decide when it is drained.
 //!
-//! The kernel lists the established TCP sockets of one local port over netlink (sock_diag(7)). It selects them
-//! itself, so other connections of the host cost nothing. If the kernel has no such interface, `/proc/net/tcp`
-//! and `tcp6` are read instead.
+//! The kernel lists the established TCP sockets of one local port over netlink (sock_diag(7)). It
+//! filters them itself, so other connections of the host cost nothing. If the kernel lacks that
+//! interface, `/proc/net/tcp` and `tcp6` are read instead.
 //!
-//! Only established connections count. A connection whose client has closed its half (CLOSE_WAIT) does not: a
-//! service that forgets to close would never be drained. Connections that wait to be accepted are established
-//! to the kernel, and do count.
+//! Only established connections count. A connection whose client has closed its half (CLOSE_WAIT)
+//! does not, because a service that forgets to close would never be drained. Connections that wait
+//! to be accepted are established for the kernel, and do count.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -39,48 +39,46 @@ const REQUEST_BYTES: usize = HEADER_BYTES + 56;
 const LOCAL_OFFSETS: (usize, usize) = (4, 8);
 const PEER_OFFSETS: (usize, usize) = (6, 24);
 
-/// Type of the attribute that holds `struct tcp_info`. The kernel appends it to the `struct inet_diag_msg` of
-/// each socket if the bit of this type is set in `idiag_ext`.
+/// Type of the attribute that holds `struct tcp_info`. The kernel appends it to the
+/// `struct inet_diag_msg` of each socket if the bit of this type is set in `idiag_ext`.
 const INET_DIAG_INFO: u16 = 2;
 const MESSAGE_BYTES: usize = 72;
 
-/// Offsets in `struct tcp_info` (linux/tcp.h): milliseconds since data was last sent and received, and bytes so far.
+/// Offsets in `struct tcp_info` (linux/tcp.h): milliseconds since data was last sent and received,
+/// and bytes so far.
 const LAST_DATA_SENT: usize = 44;
 const LAST_DATA_RECEIVED: usize = 52;
 const BYTES_ACKED: usize = 120;
 const BYTES_RECEIVED: usize = 128;
 
-/// Buffer for one answer in bytes. The kernel uses no more than 32 KiB.
+/// Buffer size for one response. The kernel uses no more than 32 KiB.
 const RESPONSE_BYTES: usize = 32 * 1024;
 
-/// Answers to one request that are read: enough for some million connections.
+/// Limit on the responses to one request. It is enough for a few million connections.
 const RESPONSES_MAX: usize = 10_000;
 
-/// Timeout for one answer of the kernel, which needs microseconds.
+/// The kernel normally responds within microseconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the clients of the established connections to a service that listens on `listening`. An unspecified
-/// address (`0.0.0.0`, `::`) stands for each address of the host, IPv4 and IPv6 alike.
+/// Returns the client address of each established connection to `listening`. An unspecified address
+/// (`0.0.0.0`, `::`) matches every address of the host, both IPv4 and IPv6.
 ///
-/// Blocks for as long as the kernel takes: about a millisecond for a thousand connections.
+/// Blocks for about a millisecond per thousand connections.
 ///
 /// # Errors
-/// Neither netlink nor `/proc` gives an answer. The service then does not count as drained.
+/// Both netlink and `/proc` fail. The service then does not count as drained.
 pub fn established(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
     by_netlink(listening, |_| true).or_else(|_| by_proc(listening))
 }
 
-/// Like [`established`], without the connections that are idle between two requests, on which the service sent
-/// last. A response that is streamed with pauses looks the same. So use this count only for a service that is
-/// stopped in any case.
-///
-/// # Errors
-/// As [`established`].
+/// Like [`established`], but omits connections on which the service sent last, since these are idle
+/// between two requests. A response that is streamed with pauses looks the same, so use this only
+/// for a service that will be stopped anyway.
 pub fn awaiting_response(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
     by_netlink(listening, is_awaiting_response).or_else(|_| by_proc(listening))
 }
 
-/// Returns whether the client sent last on the connection of a `struct inet_diag_msg` and its attributes.
+/// Returns whether the client sent last. `message` is a `struct inet_diag_msg` with its attributes.
 fn is_awaiting_response(message: &[u8]) -> bool {
     let Some(info) = tcp_info(message) else { return true };
     let milliseconds = |at: usize| Some(u32::from_ne_bytes(*info.get(at..)?.first_chunk()?));
@@ -183,7 +181,8 @@ fn next_message(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
     Some((kind, body, rest))
 }
 
-/// Reads one end of a connection in a `struct inet_diag_msg`, by the offsets of its port and its address.
+/// Reads one end of a connection in a `struct inet_diag_msg`, by the offsets of its port and its
+/// address.
 fn parse_endpoint(body: &[u8], family: u8, (port, address): (usize, usize)) -> Option<SocketAddr> {
     let port = u16::from_be_bytes(*body.get(port..)?.first_chunk()?);
     let address = body.get(address..)?;
@@ -202,10 +201,8 @@ fn is_accepted_by(source: SocketAddr, listening: SocketAddr) -> bool {
     source.port() == listening.port() && (any || source.ip().to_canonical() == listen_ip)
 }
 
-/// Returns the clients of the established connections to a port in the network of `process`, such as that of a container.
-///
-/// # Errors
-/// The process has ended.
+/// Like [`established`], for a port in the network namespace of `process`, such as a container's.
+/// Fails if the process has exited.
 pub fn established_in(process: u32, port: u16) -> io::Result<Vec<SocketAddr>> {
     in_table(process, (Ipv4Addr::UNSPECIFIED, port).into())
 }
@@ -286,7 +283,7 @@ mod tests {
     fn another_services_connections_are_not_counted() {
         let ours = TcpListener::bind("127.0.0.1:0").unwrap();
         let theirs = TcpListener::bind("127.0.0.1:0").unwrap();
-        // A connection *from* this host has the other's port on its far side only.
+        // An outgoing connection has the other service's port only at its remote end.
         let _client = TcpStream::connect(theirs.local_addr().unwrap()).unwrap();
         assert_count(ours.local_addr().unwrap(), 0);
         assert_count(theirs.local_addr().unwrap(), 1);
@@ -296,7 +293,8 @@ mod tests {
 
     #[test]
     fn many_connections_are_all_counted() {
-        // Only 400 connections, because a test may not count on more than the usual 1024 descriptors.
+        // Only 400 connections, because a test may not count on more than the usual 1024
+        // descriptors.
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let pairs: Vec<(TcpStream, TcpStream)> = (0..400)

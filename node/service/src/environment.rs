@@ -1,4 +1,4 @@
-//! Environment of a service, in which a person can run commands.
+//! Reproduces the environment of a service, so that an admin can run commands in it.
 
 use super::container::VolumeUser;
 use super::launch::{Launch, Launcher, state_dir};
@@ -10,11 +10,11 @@ use baton_files::file::replace_private;
 
 pub use baton_api::environment::ServiceEnvironment;
 
-/// Name of the file with the environment variables of such a command. The one of the service may have other variables
-/// already, for its next start.
+/// File with the environment variables of such a command. It is separate from the service's file,
+/// which may already hold other variables for the next start.
 pub(super) const RUN_VARIABLES_FILE: &str = "run-variables";
 
-/// Finds out the environment of the service that `launcher` starts.
+/// Returns the environment of the service that `launcher` starts.
 pub async fn environment(
     launcher: &Launcher,
     runner: TaskRunner,
@@ -23,7 +23,8 @@ pub async fn environment(
     let launch = current.map(|release| launcher.load(release)).transpose()?;
     match runner {
         TaskRunner::Unit(mut unit) => {
-            // No two commands may share the file into which secrets are printed.
+            // The name is unique, because two commands must not share the file that secrets are
+            // written to.
             let name = format!("{RUN_PREFIX}{}.service", baton_host::clock::wall_ms());
             if let Some(launch @ Launch { container: Some(service), .. }) = &launch {
                 launch.load_image().await?;
@@ -80,7 +81,8 @@ pub async fn environment(
     }
 }
 
-/// Returns the settings in `text`, each in one line. `%%` stands for `%` only in unit files.
+/// Splits unit file text into one setting per line. Unescapes `%%`, which stands for `%` only in
+/// unit files.
 pub fn setting_lines(text: &str) -> Vec<String> {
     text.replace("%%", "%")
         .lines()

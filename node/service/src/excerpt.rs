@@ -1,26 +1,27 @@
-//! Lines of a program's output that say why it has failed. The frames of a stack give way to the messages between them.
+//! Extracts the lines of a program's output that explain a failure. Stack traces are collapsed, to
+//! leave room for the error messages.
 
-/// Last lines of the output among which the excerpt is chosen.
+/// The excerpt is chosen from this many lines at the end of the output.
 pub const INPUT_LINES_MAX: usize = 200;
 
-/// Lines that Python writes around each stack.
+/// Lines that Python prints around each stack trace.
 const BOILERPLATE: [&str; 3] = [
     "Traceback (most recent call last):",
     "During handling of the above exception, another exception occurred:",
     "The above exception was the direct cause of the following exception:",
 ];
 
-/// Words by which a line tells of a failure.
 const FAILURE_KEYWORDS: [&str; 9] =
     ["error", "exception", "fatal", "panic", "cannot", "failed", "not found", "denied", "no such"];
 
-/// Returns the last `max_lines` lines that tell something. Of each stack, only the frame stays in which the failure has happened.
+/// Returns the last `max_lines` informative lines. Each stack trace is reduced to its innermost
+/// frame.
 pub fn extract(lines: impl IntoIterator<Item = String>, max_lines: usize) -> Vec<String> {
     let (mut kept, mut stack) = (Vec::<String>::new(), None);
     for line in lines {
         let (text, is_indented) = (line.trim(), line.starts_with([' ', '\t']));
         let before = stack;
-        // A line that Python quotes may look like a frame of Ruby.
+        // A source line that Python quotes may look like a Ruby frame.
         stack = stack.filter(|_| is_indented).or(FrameOrder::detect(text, is_indented));
         match stack {
             _ if text.is_empty() || BOILERPLATE.contains(&text) => {}
@@ -35,7 +36,8 @@ pub fn extract(lines: impl IntoIterator<Item = String>, max_lines: usize) -> Vec
     kept.split_off(kept.len().saturating_sub(max_lines))
 }
 
-/// Like [`extract`], for the output during a request. It ends with the last line about a failure, because probes may log after that.
+/// Like [`extract`], for the output during a request. The excerpt ends at the last line that
+/// mentions a failure, because probes may log after it.
 pub fn extract_for_request(output: &str, max_lines: usize) -> Vec<String> {
     let mut lines = extract(output.lines().map(str::to_owned), INPUT_LINES_MAX);
     let Some(last) = lines.iter().rposition(|it| mentions_failure(it)) else { return Vec::new() };
@@ -44,7 +46,8 @@ pub fn extract_for_request(output: &str, max_lines: usize) -> Vec<String> {
     lines.split_off(lines.len().saturating_sub(max_lines))
 }
 
-/// Returns a report of several lines in one: its first line, and the last one that tells of a failure.
+/// Condenses a multi-line report into one line: its first line, and the last line that mentions a
+/// failure.
 pub fn summarize(report: &str) -> String {
     let (first, rest) = report.split_once('\n').unwrap_or((report, ""));
     match rest.lines().rfind(|line| !line.starts_with([' ', '\t']) && mentions_failure(line)) {
@@ -58,17 +61,17 @@ fn mentions_failure(line: &str) -> bool {
     FAILURE_KEYWORDS.iter().any(|it| line.contains(it))
 }
 
-/// Order of the frames in a stack.
+/// Order of the frames in a stack trace.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FrameOrder {
-    /// Order of Python, which also quotes a line of each frame.
+    /// Python, which also quotes a source line for each frame.
     InnermostLast,
-    /// Order of JavaScript, Java, .NET, Ruby and PHP.
+    /// JavaScript, Java, .NET, Ruby and PHP.
     InnermostFirst,
 }
 
 impl FrameOrder {
-    /// Recognizes a frame.
+    /// Returns `None` if the line is not a stack frame.
     fn detect(text: &str, is_indented: bool) -> Option<Self> {
         let is_numbered = text.strip_prefix('#').is_some_and(|it| it.starts_with(char::is_numeric));
         match text.split(' ').next() {

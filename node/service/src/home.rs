@@ -1,4 +1,5 @@
-//! Data that a service has written to its HOME. No write fails there, so nobody learns that a server has the only copy.
+//! Finds data that a service has written to its home directory. Writes succeed there, so nobody
+//! notices that one server holds the only copy.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,10 +9,11 @@ use baton_base::id::GroupName;
 use baton_host::config::{GroupConfig, UnitOrigin};
 use baton_host::user;
 
-/// Directory of the home directories that baton gives to users. npm, Bundler and many libraries write there.
+/// Parent of the home directories that baton creates for service users. npm, Bundler and many
+/// libraries write to a home directory.
 pub(crate) const HOMES_DIR: &str = "/var/lib/baton-home";
 
-/// Paths in a home that tools fill again by themselves, or that belong to a login.
+/// Paths in a home directory that tools recreate by themselves, or that belong to a login.
 const IGNORED_PATHS: [&str; 31] = [
     ".bash_logout",
     ".bash_profile",
@@ -46,13 +48,13 @@ const IGNORED_PATHS: [&str; 31] = [
     ".yarnrc",
 ];
 
-/// Names of caches at any depth, in small letters.
+/// Names of cache directories at any depth, in lower case.
 const CACHES: [&str; 5] = [".cache", "cache", "caches", "__pycache__", "node_modules"];
 
-/// Entries of a home that are looked at. Beyond that, a directory counts as data.
+/// Limit on the entries that are inspected. Beyond it, a directory counts as data.
 const ENTRIES_MAX: usize = 10_000;
 
-/// Entries with data that are named. For more, the home itself is.
+/// If more entries than this hold data, the home directory itself is reported instead.
 const LISTED_MAX: usize = 5;
 
 /// Returns the home of a group's service on a server whose `node.toml` names no user.
@@ -60,7 +62,8 @@ pub fn default_path(group: &GroupName) -> PathBuf {
     Path::new(HOMES_DIR).join(user::service_user(group.as_str()))
 }
 
-/// Returns whether a path lies in a home that baton has made. Only services write there, and no person who logs in.
+/// Returns whether a path is in a home directory that baton has created. Only services write there,
+/// and nobody logs in.
 pub fn is_managed(path: &Path) -> bool {
     path.starts_with(HOMES_DIR)
 }
@@ -91,7 +94,8 @@ pub(crate) fn data_paths(group: &GroupName, config: &GroupConfig) -> Vec<PathBuf
     )
 }
 
-/// `served` is the directory of the releases. Its data is the matter of `persist`.
+/// `served` is the directory that shows the releases. It is skipped, because `persist` covers its
+/// data.
 fn data_in(home: &Path, served: &Path) -> Vec<PathBuf> {
     let views = served
         .with_file_name(format!(".{}.baton", served.file_name().unwrap_or_default().display()));

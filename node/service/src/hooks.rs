@@ -1,4 +1,5 @@
-//! Runs the hooks of one service: one at a time, each with a time limit, and with its output in the daemon's log.
+//! Runs the hooks of one service: one at a time, each with a time limit, and with its output in the
+//! daemon's log.
 
 use std::sync::Arc;
 
@@ -14,7 +15,6 @@ use super::secrets::SecretRedactor;
 use baton_host::config::{Hook, HooksConfig};
 use baton_host::executable;
 
-/// Hooks of one service.
 pub(crate) struct Hooks {
     config: HooksConfig,
     node: NodeName,
@@ -31,7 +31,8 @@ impl Hooks {
         Self { config, node, group, port, secrets, run_lock: Arc::default() }
     }
 
-    /// Runs a hook for the release that runs, or is about to. A hook without a command succeeds.
+    /// Runs a hook for the release that is running or about to start. A hook without a command
+    /// succeeds.
     pub(crate) fn run(
         &self,
         hook: Hook,

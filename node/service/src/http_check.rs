@@ -1,12 +1,12 @@
-//! HTTP health checks of load balancers other than HAProxy, answered on the port of the agent-check.
+//! Responds to the HTTP health checks of load balancers other than HAProxy, on the agent-check
+//! port.
 //!
-//! `GET /web` asks for the group `web`, `GET /` for all groups of this node, and `/web:1` and `/web:2` for one slot. The answer is 200 while a
-//! slot is to get requests, and 503 while it drains, starts or fails. The reason stands in the status line,
-//! which balancers log.
+//! `GET /web` checks the group `web`, `GET /` all groups of this node, and `/web:1` and `/web:2`
+//! one slot. The status is 200 while a slot should get requests, and 503 while it is draining,
+//! starting or failing. The reason is in the status line, which balancers log.
 
 use super::agent_check::{AgentState, one_line};
 
-/// Returns the whole HTTP response.
 pub(super) fn response(state: Option<&AgentState>) -> String {
     let status = match state {
         Some(AgentState::Up { weight_percent: 1.. }) => "200 OK".to_owned(),

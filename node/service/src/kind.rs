@@ -1,8 +1,10 @@
-//! Kinds of services, and how each kind starts, stops and is seen. Other files ask here, and test no setting themselves.
+//! Kinds of services, and how each kind is started, stopped and matched to its release. Other
+//! modules call these methods instead of inspecting the settings.
 //!
-//! The server's settings choose the kind of a group. A release of files has a kind of its own, in every group but an adopted one.
+//! The server's settings determine the kind of a group. A release that consists only of files has
+//! its own kind, except in an adopted group.
 //!
-//! To add a kind, add it to [`ServiceKind`], and answer each question below.
+//! To add a kind, add a variant to [`ServiceKind`] and handle it in each method below.
 
 use baton_spec::service::ServiceSpec;
 
@@ -11,15 +13,16 @@ use baton_host::config::{GroupConfig, UnitOrigin};
 /// Kind of a group's service on this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceKind {
-    /// Program of the release, on a server where systemd has not started the daemon.
+    /// The release's executable under a shim, on a server where systemd has not started the daemon.
     Shim,
-    /// Program of the release, in a unit that baton writes.
+    /// The release's executable, in a unit that baton generates.
     Process,
-    /// Image of the release, in a unit that baton writes. Such a group also takes a release with a program, as after a rollback.
+    /// The release's image, in a unit that baton generates. Such a group also accepts a release
+    /// with an executable, for example in a rollback.
     Container,
-    /// Unit that a person has written, and whose files baton replaces.
+    /// A unit that an admin has written. baton replaces only the service's files.
     Adopted,
-    /// Files that a web server reads. Only their workers and tasks run, under this program.
+    /// Files that a web server reads. Only their workers and tasks run, under this init system.
     Files(InitSystem),
 }
 
@@ -28,22 +31,23 @@ pub enum ServiceKind {
 pub enum InitSystem {
     /// systemd, which then runs all services.
     Systemd,
-    /// Any other one.
     Other,
 }
 
-/// Way in which a service gets its release and starts.
+/// How a service gets its release and starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartMethod {
-    /// The daemon asks the service's shim.
+    /// The daemon sends a request to the service's shim.
     Shim,
-    /// baton writes the whole unit from `baton.toml`, also for each worker, and makes the user and the directories.
+    /// baton generates the units of the service and its workers from `baton.toml`, and creates the
+    /// user and the directories.
     GeneratedUnit,
-    /// baton adds a drop-in that mounts the release. The unit, its workers, its user and its directories are those of the server.
+    /// baton adds a drop-in that mounts the release. The unit, its workers, its user and its
+    /// directories already exist on the server.
     DropIn,
 }
 
-/// Source of the signal and the time limit with which a service stops.
+/// Where the stop signal and the stop timeout come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopSettingsSource {
     /// `[run]` of the release that is stopped.
@@ -52,14 +56,16 @@ pub enum StopSettingsSource {
     Unit,
 }
 
-/// Way to see which release a process runs.
+/// How to find out which release a process runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReleaseDetection {
     /// The shim has a record of its child.
     ShimRecord,
-    /// The release is mounted at the service's directory, unless the process has the files from before its adoption.
+    /// The release is mounted at the service's directory, unless the process still uses the files
+    /// from before its adoption.
     Mount,
-    /// The release is mounted, or the process is the client of an engine, and its arguments name the image.
+    /// The release is mounted, or the process is a container engine's client whose arguments name
+    /// the image.
     MountOrImage,
 }
 
@@ -92,7 +98,7 @@ impl ServiceKind {
         }
     }
 
-    /// Returns whether a process of the service answers its requests, and has its port.
+    /// Returns whether the service has a process that listens on its port and handles requests.
     pub fn has_process(self) -> bool {
         match self {
             Self::Shim | Self::Process | Self::Container | Self::Adopted => true,
@@ -100,7 +106,6 @@ impl ServiceKind {
         }
     }
 
-    /// Returns how the service starts.
     pub fn start_method(self) -> StartMethod {
         match self {
             Self::Shim | Self::Files(InitSystem::Other) => StartMethod::Shim,
@@ -111,7 +116,6 @@ impl ServiceKind {
         }
     }
 
-    /// Returns how the service stops.
     pub fn stop_settings_source(self) -> StopSettingsSource {
         match self {
             Self::Shim | Self::Process | Self::Container | Self::Files(_) => {
@@ -121,7 +125,6 @@ impl ServiceKind {
         }
     }
 
-    /// Returns how the release of a process is seen.
     pub fn release_detection(self) -> ReleaseDetection {
         match self {
             Self::Shim | Self::Files(InitSystem::Other) => ReleaseDetection::ShimRecord,
@@ -133,7 +136,6 @@ impl ServiceKind {
 }
 
 impl InitSystem {
-    /// Returns the program that has started this process.
     pub fn detect() -> Self {
         if super::systemd::runs_this_process() { Self::Systemd } else { Self::Other }
     }

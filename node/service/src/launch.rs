@@ -1,4 +1,5 @@
-//! Instructions for running a release of a group on this node.
+//! Combines a release with this node's settings into a [`Launch`]: everything that is needed to run
+//! the release here.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -27,7 +28,8 @@ use baton_files::image::{self, ImageName};
 use baton_host::config::{GroupConfig, SecondSlot};
 use baton_host::store::Store;
 
-/// Source of the instructions: the releases on the disk, and this node's variables.
+/// Builds the [`Launch`] for one slot of a group, from the releases on disk and this node's
+/// settings.
 #[derive(Clone)]
 pub struct Launcher {
     pub(crate) group: GroupName,
@@ -46,9 +48,9 @@ pub struct Launcher {
 /// Clients that may reach an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
-    /// Users, as far as the balancers send them.
+    /// Visitors, whenever the balancers send them.
     Users,
-    /// Only probes: an instance that will share a socket has one of its own first.
+    /// Only probes. An instance that will share a socket first starts on a separate one.
     Probes,
 }
 
@@ -57,12 +59,13 @@ pub(crate) fn state_dir(run_dir: &Path, instance: &InstanceName) -> PathBuf {
     run_dir.join(instance.slot.pick([instance.name.to_string(), slot_link(instance)]))
 }
 
-/// Returns the name of the link to the release in one of two slots. Paths in unit files cannot have a colon.
+/// Returns the name of the link to the release in one of two slots. Paths in unit files cannot have
+/// a colon.
 pub(crate) fn slot_link(instance: &InstanceName) -> String {
     format!("{}+{}", instance.name, instance.slot.pick([1, 2]))
 }
 
-/// Instructions for running one release.
+/// Everything that is needed to run one release.
 #[derive(Clone)]
 pub struct Launch {
     pub(crate) release: ReleaseId,
@@ -74,7 +77,7 @@ pub struct Launch {
     pub(crate) tree: PathBuf,
     /// Container of the service, if the release is an image.
     pub(crate) container: Option<Container>,
-    /// Settings of the group. `spec` has them already.
+    /// Settings of the group. They are already applied to `spec`.
     pub(crate) revision: Arc<DecryptedRevision>,
 }
 
@@ -84,17 +87,17 @@ impl Launch {
         self.container.as_ref().filter(|container| !container.config.has_host_network())
     }
 
-    /// Makes sure that the engine has the image, if the release is one. Somebody may have pruned it.
+    /// Makes sure that the engine has the image, if the release is one. It may have been pruned.
     pub(crate) async fn load_image(&self) -> Result<(), String> {
         let Some(container) = &self.container else { return Ok(()) };
         image::load(container.config.engine, &container.image, &self.tree).await
     }
 }
 
-/// Reason why a command of a release runs beside the service.
+/// Why a command of a release runs beside the service.
 #[derive(Clone, Debug)]
 pub enum TaskTrigger {
-    /// Task, under its permit.
+    /// A task of a rollout, with its permit.
     Task(PermitId, TaskName),
     /// Run of a scheduled job.
     Job(RunId),
@@ -109,7 +112,7 @@ impl fmt::Display for TaskTrigger {
     }
 }
 
-/// Instructions for running a task, or a job once.
+/// Everything that is needed to run a task, or one run of a job.
 pub struct TaskLaunch {
     pub(crate) trigger: TaskTrigger,
     pub(crate) launch: Launch,
@@ -122,7 +125,7 @@ impl Launcher {
         self.slot.with_name(&self.group)
     }
 
-    /// Returns the name under which balancers ask for this instance.
+    /// Returns the name under which balancers check this instance.
     pub(crate) fn balancer_name(&self) -> InstanceName {
         self.shared_socket().map_or(self.slot, |_| Slot::First).with_name(&self.group)
     }
@@ -145,7 +148,6 @@ impl Launcher {
         port.or_else(|| self.config.vars.get("port").cloned())
     }
 
-    /// Returns how a task is run on this node.
     pub(crate) fn load_task(
         &self,
         trigger: TaskTrigger,
@@ -168,11 +170,13 @@ impl Launcher {
         Ok(TaskLaunch { trigger, launch, command, timeout })
     }
 
-    /// Refuses a release whose probe is the same for both slots. The old instance would answer it for the new one.
+    /// Rejects a release whose probe is the same for both slots. The old instance would respond in
+    /// place of the new one.
     pub(crate) fn check_probe(&self, release: ReleaseId) -> Result<(), String> {
         let first = Self { slot: Slot::First, ..self.clone() };
         let ready = |audience| first.load_for(release, audience).map(|launch| launch.spec.ready);
-        // A release from before the second slot names the first port itself, and a rollback can still start it there.
+        // A release that predates the second slot hard-codes the first port, and a rollback can
+        // still start it there.
         let first_port = format!(":{}", self.port(Audience::Users).unwrap_or_default());
         let uses_first_port = match ready(Audience::Users)?.probe {
             ReadinessProbe::Http(_) if ready(Audience::Users)?.question.socket.is_some() => false,
@@ -195,12 +199,11 @@ impl Launcher {
         Ok(())
     }
 
-    /// Returns how `release` is run on this node.
+    /// Returns the [`Launch`] of `release` for visitors.
     pub(crate) fn load(&self, release: ReleaseId) -> Result<Launch, String> {
         self.load_for(release, Audience::Users)
     }
 
-    /// Returns how `release` is run for these clients.
     pub(crate) fn load_for(
         &self,
         release: ReleaseId,
@@ -312,7 +315,8 @@ impl Launcher {
         own.unwrap_or_else(|| self.config.slot_unit(slot).container_name())
     }
 
-    /// Refuses a probe by TCP where another program accepts the connections.
+    /// Rejects a TCP probe if another program accepts the connections, because that probe would
+    /// always succeed.
     pub(crate) fn check_listener(&self, launch: &Launch) -> Result<(), String> {
         let reason = match launch.spec.ready.probe {
             ReadinessProbe::Tcp(_) if self.shared_socket().is_some() => {

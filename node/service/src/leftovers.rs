@@ -1,7 +1,8 @@
-//! Processes that a run of a job has started in the background. They may go on until the job's timeout, beside later runs.
+//! Tracks leftovers: background processes that remain after the main process of a job run has
+//! exited. They may continue until the job's timeout, alongside later runs.
 //!
-//! Each run has a record in its directory, so that the next daemon knows them, too. Under systemd, a run takes the first unit of its job
-//! that no record holds.
+//! Each run has a record in its directory, so that leftovers are still known after a daemon
+//! restart. Under systemd, a run takes the first unit of its job that no record holds.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,25 +23,26 @@ use baton_files::access::FileAccess;
 use baton_host::clock;
 use baton_host::store::write_atomically;
 
-/// Directory of the runs of jobs, beside those of the services. No group can have this name.
+/// Directory for job runs, next to the state directories of the services. No group can have this
+/// name.
 pub(super) const JOBS_DIR: &str = ".jobs";
 
 const RECORD_FILE: &str = "run.json";
 
-/// Runs of one job that may have leftovers at once. That is enough for a job of each minute with the default timeout of an hour.
+/// Limit per job. It is enough for a job that runs every minute with the default timeout of an
+/// hour.
 const RUNS_WITH_LEFTOVERS_MAX: usize = 64;
 
-/// Seconds for which killed leftovers are listed, so that their report outlasts an election or a restart of the daemon. The history
-/// of a job covers at least ten minutes, and keeps the log from taking that report twice.
+/// How long killed leftovers stay listed, so that their report survives an election or a daemon
+/// restart. The history of a job covers at least ten minutes, which keeps the log from accepting
+/// the report twice.
 const KILLED_RETENTION_SECS: u64 = 300;
 
-/// Seconds after its timeout from which a run counts as ended, although no daemon has seen its end.
+/// A run counts as finished this long after its timeout, even if no daemon has observed its exit.
 const UNOBSERVED_EXIT_DELAY_SECS: u64 = 3 * JOB_STOP_TIMEOUT.as_secs();
 
-/// Pause between two looks at the leftovers.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Record of one run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct RunRecord {
     run: RunId,
@@ -56,21 +58,21 @@ pub(super) struct RunRecord {
 enum RunPhase {
     /// The main process runs, or is about to.
     Begun,
-    /// The main process has ended, and others have not.
+    /// The main process has exited, and background processes remain.
     Left,
     Killed {
         at: UnixTime,
         reason: String,
     },
+    /// No process remains, and nothing is left to report.
     Over,
 }
 
-/// Result of a look at the processes of a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ProcessStatus {
     Running,
     Finished,
-    /// A person has stopped the unit, or the machine has booted since.
+    /// An admin has stopped the unit, or the machine has rebooted.
     Stopped,
 }
 
@@ -90,7 +92,7 @@ pub(super) fn is_active(dir: &Path) -> bool {
         .is_some_and(|record| matches!(record.state, RunPhase::Left | RunPhase::Killed { .. }))
 }
 
-/// Returns the units that the runs beside `dir` still hold.
+/// Returns the units that runs of the same job as `dir` still hold.
 pub(super) fn held_units(dir: &Path) -> Vec<String> {
     let open = entries(dir.parent().unwrap_or(dir)).filter(|it| is_active(it));
     open.filter_map(|it| RunRecord::read(&it)?.unit).collect()
@@ -171,7 +173,6 @@ impl Leftovers {
         entries(&self.run_dir.join(JOBS_DIR)).flat_map(|group| entries(&group)).map(runs).collect()
     }
 
-    /// Returns the leftovers, as the node needs them.
     pub fn list(&self) -> Vec<LeftoverProcesses> {
         let leftover = |(_, RunRecord { run, release, state, .. })| match state {
             RunPhase::Begun | RunPhase::Left => {
@@ -185,7 +186,7 @@ impl Leftovers {
         self.jobs().into_iter().flatten().filter_map(leftover).collect()
     }
 
-    /// Records whether a run has left processes, now that its main process has ended.
+    /// Records whether a run has left processes behind. Call it after the main process has exited.
     pub(super) async fn record_exit(&mut self, run: &RunId) {
         let dir = directory(&self.run_dir, run);
         if let Some(record) = RunRecord::read(&dir).filter(|it| it.state == RunPhase::Begun) {
@@ -244,7 +245,7 @@ impl Leftovers {
         record.set_state(dir, next);
     }
 
-    /// Returns `None` if systemd or the shim does not answer.
+    /// Returns `None` if systemd or the shim does not respond.
     async fn poll(&mut self, dir: &Path, record: &RunRecord) -> Option<ProcessStatus> {
         let count = match &record.unit {
             Some(unit) if self.systemd.task_state(unit).await.ok()? == TaskUnitState::Unknown => {
@@ -260,7 +261,7 @@ impl Leftovers {
         Some(if count > 0 { ProcessStatus::Running } else { ProcessStatus::Finished })
     }
 
-    /// After a failure, the next look finds the processes again.
+    /// Ignores errors, because the next poll finds the processes again.
     async fn stop(&mut self, dir: &Path, record: &RunRecord) {
         match &record.unit {
             Some(unit) => _ = self.systemd.clear(unit).await,

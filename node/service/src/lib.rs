@@ -1,19 +1,25 @@
-//! Services on this server: start, supervision, probes, drain and end.
+//! Runs the services of this server: starts, supervises, probes, drains and stops them.
 //!
-//! * [`kind`]: the kinds of services, and how each starts, stops and is seen; `services`: all services of this server
-//! * `instance`: the task that carries out the node's actions for one slot; `launch`: how a release is run
-//! * `supervisor`: owners of the processes, by [`systemd`] or by a [`shim`]
-//! * [`directory`]: the release as other programs of the server see it; `preparation`, `writable`: what a release needs there
-//! * [`adopted`]: the own files of a service that ran before baton; [`container`]: releases that are images
-//! * [`probe`]: whether a service answers; [`visit`]: whether its pages work;
-//!   [`drain`]: the connections that it still has; `boot`, `shutdown`: its start and its end with the machine;
-//!   `removal`: its end with its group
-//! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
-//! * [`agent_check`], `askers`, `check_request`, `http_check`: the agent that tells balancers whether to send to it
-//! * `variables`: its files of variables; `fitness`: what this server has against a release; [`settings_support`]: which settings of the group reach it;
-//!   [`shared_storage`]: whether other servers see its users' files; [`trusted_proxies`]: the balancers whose headers it may believe
-//! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`], [`output`]: its output;
-//!   [`excerpt`]: the lines of it that name a cause
+//! - [`kind`]: the kinds of services; `services`: all services of this server
+//! - `instance`: the task that executes the node's actions for one slot; `launch`: how to run a
+//!   release
+//! - `supervisor`: process supervision, by [`systemd`] or by a [`shim`]
+//! - [`directory`]: the path at which other programs see the release; `preparation`, `writable`:
+//!   the user and the paths that a release needs
+//! - [`adopted`]: services that ran before baton; [`container`]: releases that are images
+//! - [`probe`]: readiness probes; [`visit`]: checks of a service's pages; [`drain`]: its open
+//!   connections
+//! - `boot`, `shutdown`: what happens when the machine starts and stops; `removal`: cleanup after a
+//!   group is removed
+//! - `hooks`, `tasks`, [`environment`]: commands that run beside the service; `command`: runs a
+//!   short command to completion
+//! - [`agent_check`], `askers`, `check_request`, `http_check`: health checks that load balancers
+//!   send
+//! - `variables`: env files; `fitness`, [`requirements`]: preflight checks; [`settings_support`]:
+//!   group settings that have no effect here
+//! - [`shared_storage`]: whether uploaded files are on shared storage; `proxies`: trusted proxies
+//! - `settings`: configuration changes; [`secrets`]: redaction
+//! - [`logs`], [`output`]: the output of a service; [`excerpt`]: the lines that explain a failure
 
 pub mod adopted;
 pub mod agent_check;

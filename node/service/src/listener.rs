@@ -1,11 +1,12 @@
-//! Processes that listen on a port, and whether they belong to a service.
+//! Finds the processes that listen on a port, and whether they belong to a service.
 
 use baton_base::collect::CollectTree as _;
 use baton_rollout::agent::port_owner::{ForeignProcess, Listener};
 
 use baton_host::{processes, tcp_table};
 
-/// Programs with which container engines publish a port. The container's own process holds no socket of the server.
+/// Programs with which container engines publish a port. The container's own process holds no
+/// socket on the host.
 const PORT_FORWARDERS: [&str; 8] = [
     "docker-proxy",
     "dockerd",
@@ -17,7 +18,7 @@ const PORT_FORWARDERS: [&str; 8] = [
     "pasta.avx2",
 ];
 
-/// Processes of a service.
+/// Identifies the processes that belong to a service.
 #[derive(Clone, Debug)]
 pub enum ServiceProcesses {
     /// Processes in the control group of the main process, and those of the service's other units.
@@ -27,7 +28,8 @@ pub enum ServiceProcesses {
         /// Names of the other units.
         others: Vec<String>,
     },
-    /// Descendants of the shim that has started this main process. The shim also becomes the parent of orphans.
+    /// Descendants of the shim that has started this main process. The shim also becomes the parent
+    /// of orphans.
     Shim(u32),
 }
 
@@ -54,10 +56,11 @@ impl ServiceProcesses {
     }
 }
 
-/// Returns the sockets that listen on `port`. Blocks, and reads the descriptors of all processes if one is not the service's.
+/// Returns the sockets that listen on `port`. Blocks. If a socket does not belong to the service,
+/// this reads the file descriptors of all processes.
 ///
 /// # Errors
-/// The kernel's table cannot be read, or the service has ended.
+/// The kernel's table cannot be read, or the service has exited.
 pub fn on_port(port: u16, service: &ServiceProcesses) -> Result<Vec<Listener>, String> {
     let listening = tcp_table::listening().map_err(|it| format!("the list of ports: {it}"))?;
     let listening = listening.into_iter().filter(|it| it.local.port() == port);
@@ -83,13 +86,13 @@ pub fn on_port(port: u16, service: &ServiceProcesses) -> Result<Vec<Listener>, S
             break;
         }
     }
-    // A daemon that is not root cannot look at a service whose program has capabilities.
+    // A daemon that is not root cannot inspect a service whose executable has capabilities.
     let other = (!has_hidden_member).then_some(ForeignProcess::Hidden);
     found.extend(open.into_values().map(|address| Listener { address, other: other.clone() }));
     Ok(found)
 }
 
-/// Describes a process; `None` if it holds ports for others.
+/// Returns `None` for a process that holds ports on behalf of others.
 fn describe_process(process: u32) -> Option<ForeignProcess> {
     let Some(name) = processes::name(process) else { return Some(ForeignProcess::Hidden) };
     let holds_for_others =
@@ -115,7 +118,7 @@ mod tests {
     fn a_port_belongs_to_the_service_only_if_one_of_its_processes_holds_it() {
         let [own, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let ports = [&own, &other].map(|it| it.local_addr().unwrap().port());
-        // This process stands for the shim of the child, and for another program.
+        // The test process acts both as the child's shim and as an unrelated program.
         let socket = Stdio::from(OwnedFd::from(own));
         let mut child = Command::new("sleep").arg("60").stdin(socket).spawn().unwrap();
         let found = ports.map(|port| on_port(port, &ServiceProcesses::Shim(child.id())));

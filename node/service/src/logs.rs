@@ -1,4 +1,5 @@
-//! Log of a service.
+//! Reads the log file of a service that runs under a shim, and derives hints from a service's
+//! output.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -15,19 +16,21 @@ pub const LOG_FILE: &str = "output.log";
 /// The log file before the last rotation.
 pub const LOG_FILE_OLD: &str = "output.log.1";
 
-/// Bytes at the end of the log in which lines are looked for. A request for many long lines gets fewer of them,
-/// instead of a frame that is too large.
+/// Limit on the bytes that [`tail`] reads. A request for many long lines gets fewer lines, instead
+/// of a frame that is too large.
 const TAIL_BYTES_MAX: u64 = 256 * 1024;
 
-/// Returns advice if the output of a service says that it could not write a file. Node.js and Go print the error in lower case.
-/// `settings` are those of this server, if it has the group.
+/// Returns a hint if the output of a service shows that it could not write a file. Matching ignores
+/// case, because Node.js and Go print the error in lower case. `settings` are this server's
+/// settings for the group, if it has any.
 pub fn read_only_hint(
     output: &str,
     group: &GroupName,
     settings: Option<&GroupConfig>,
 ) -> Option<String> {
     let output = output.to_lowercase();
-    // A file that the release has belongs to root, and the kernel looks at that first.
+    // The files of a release belong to root, and the kernel checks permissions before the read-only
+    // mount.
     let is_denied = |line: &str| {
         line.contains("permission denied")
             && ["create", "open", "write", "errno 13] permission denied: "]
@@ -36,7 +39,7 @@ pub fn read_only_hint(
     };
     let is_read_only =
         output.contains("read-only file system") || output.contains("readonly database");
-    // Node.js says this of a directory that it cannot make with its parents.
+    // Node.js reports this when a recursive `mkdir` fails.
     let is_read_only = is_read_only || output.contains("enoent: no such file or directory, mkdir");
     (is_read_only || output.lines().any(is_denied)).then(|| {
         format!(
@@ -47,10 +50,8 @@ pub fn read_only_hint(
     })
 }
 
-/// Returns the last `lines` lines of the log in `dir`, the oldest first.
-///
-/// # Errors
-/// When a file is there and cannot be read.
+/// Returns the last `lines` lines of the log in `dir`, the oldest first. A missing file counts as
+/// empty.
 pub fn tail(dir: &Path, lines: usize) -> io::Result<Vec<String>> {
     let mut bytes = read_tail(&dir.join(LOG_FILE), TAIL_BYTES_MAX)?;
     let room = TAIL_BYTES_MAX.saturating_sub(bytes.len() as u64);

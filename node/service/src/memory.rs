@@ -1,4 +1,4 @@
-//! Memory that a service uses, and whether the server has as much again.
+//! Checks whether the server has enough free memory for a second instance of a service.
 
 use std::fs;
 
@@ -7,14 +7,16 @@ use baton_rollout::agent::report::MemoryShortage;
 /// Number of processes of one service that are counted.
 const PROCESSES_MAX: usize = 4096;
 
-/// Returns the shortage that a second copy of `process` and its descendants would meet. Blocks.
+/// Returns the shortage if a second copy of `process` and its descendants would not fit into
+/// memory. Blocks.
 pub fn shortage(process: u32) -> Option<MemoryShortage> {
     let available_mib = read_kib("/proc/meminfo", "MemAvailable:")? / 1024;
     let used_mib = used_kib(process) / 1024;
     (used_mib > available_mib).then_some(MemoryShortage { used_mib, available_mib })
 }
 
-/// Returns the KiB that no file holds. Pages that workers share with their parent count for each, so this is an upper limit.
+/// Returns the anonymous memory of a process tree. Pages that workers share with their parent count
+/// once per process, so this is an upper bound.
 fn used_kib(process: u32) -> u64 {
     let (mut waiting, mut sum) = (vec![process], 0);
     for _ in 0..PROCESSES_MAX {

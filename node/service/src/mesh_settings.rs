@@ -1,4 +1,5 @@
-//! Settings that the mesh has for a group, as the runtime gives them to its processes.
+//! Applies the settings that the mesh stores for a group, such as its variables, to the processes
+//! on this server.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,10 +17,10 @@ use super::systemd::unit_file::is_loader_variable;
 use baton_files::access::FileAccess;
 use baton_host::store::write_atomically;
 
-/// Name of the file with the revision with which an instance was last started.
+/// File that holds the revision of an instance's last start.
 const REVISION_FILE: &str = "revision";
 
-/// Present offer for one group. Clones share it.
+/// Current settings of one group. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct SharedMeshSettings(watch::Sender<ProcessSettings>);
 
@@ -28,7 +29,7 @@ impl SharedMeshSettings {
         self.0.send_replace(offer);
     }
 
-    /// Lets the instances look at their settings and their site now.
+    /// Makes the instances check their settings and their site immediately.
     pub(crate) fn wake(&self) {
         self.0.send_modify(|_| {});
     }
@@ -37,12 +38,12 @@ impl SharedMeshSettings {
         self.0.borrow().clone()
     }
 
-    /// Returns a receiver that wakes at each new offer.
     pub(crate) fn subscribe(&self) -> watch::Receiver<ProcessSettings> {
         self.0.subscribe()
     }
 
-    /// Returns the paths that stay closed with earlier releases, once the log is known.
+    /// Returns the paths that stay blocked even under earlier releases; `None` until the log is
+    /// known.
     pub(crate) fn closed_later(&self) -> Option<InheritedClosedPaths> {
         self.get().closed_later
     }
@@ -85,7 +86,7 @@ pub(crate) fn last_start_revision(dir: &Path) -> RevisionId {
     }
 }
 
-/// Records that revision.
+/// Records the revision with which the instance in `dir` starts.
 pub(crate) fn record_start(dir: &Path, revision: RevisionId) -> Result<(), String> {
     if last_start_revision(dir) == revision {
         return Ok(());
@@ -107,7 +108,7 @@ impl Launcher {
         readable_variables(revision).filter(move |_| takes)
     }
 
-    /// Lays the variables of the group over those of a release.
+    /// Adds the group's variables to those of a release. The group's values win.
     pub(super) fn add_variables(&self, spec: &mut ServiceSpec, revision: &DecryptedRevision) {
         for run in [&mut spec.run].into_iter().chain(spec.workers.values_mut()) {
             run.env.extend(
@@ -117,7 +118,7 @@ impl Launcher {
         }
     }
 
-    /// Refuses a start whose processes would not get each variable of the group as it is.
+    /// Rejects a start if a variable of the group would not reach the processes unchanged.
     pub(crate) fn check_variables(&self, launch: &Launch) -> Result<(), String> {
         let has_command = !self.config.unit.environment.command.is_empty();
         for (name, value) in
@@ -138,7 +139,7 @@ impl Launcher {
         Ok(())
     }
 
-    /// Returns the names of the group's settings for which this server has values of its own. Blocks.
+    /// Returns the names of the group's settings that this server overrides. Blocks.
     pub(crate) fn overrides(&self) -> Vec<String> {
         let (ProcessSettings { current: usual, on_trial, .. }, unit) =
             (self.mesh_settings.get(), self.config.slot_unit(self.slot));

@@ -1,4 +1,5 @@
-//! Facts about this server that decide whether a release can run here. A plan asks each server for them, before any stops.
+//! Preflight checks: whether a release can run on this server. A plan collects the facts from every
+//! server before any service is stopped.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,27 +28,28 @@ use baton_host::config::{Config, GroupConfig};
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PreflightFacts {
-    /// Faults in the files of variables.
+    /// Problems in the env files.
     pub variables: Vec<VariablesProblem>,
-    /// Facts that decide over the group's settings; `None` from an older daemon.
+    /// The server's local settings for the group; `None` from an older daemon.
     pub own: Option<LocalGroupSettings>,
-    /// Places outside of `persist` that hold data of the service.
+    /// Paths outside of `persist` that hold data of the service.
     pub data: Vec<PathBuf>,
-    /// Kinds of images that run here. Empty if that is not known.
+    /// CPU architectures of the images that can run here, the native one first. Empty if unknown.
     processors: Vec<String>,
-    /// Whether the variables of a release pass through systemd.
+    /// Whether baton generates the unit, so that the variables of a release pass through systemd.
     has_written_unit: bool,
-    /// Reason why the engine of the group runs no release.
+    /// Why the group's container engine cannot run any release.
     engine_obstacle: Option<String>,
-    /// Paths of the group's `persist` to which the server has not consented.
+    /// Paths of the group's `persist` that this server does not keep, because its `node.toml` does
+    /// not list them.
     unkept: Vec<PathBuf>,
     /// Paths of the group's `persist`, if the server runs images.
     kept_in_containers: Vec<PathBuf>,
-    /// Places in a container at which the server mounts something.
+    /// Container paths at which the server mounts something.
     mounted: Vec<PathBuf>,
 }
 
-/// Demands of a release on its servers.
+/// What a release requires of its servers.
 #[derive(Debug, Default)]
 pub struct PreflightRequirements {
     architecture: Option<String>,
@@ -59,14 +61,14 @@ pub struct PreflightRequirements {
     pub features: Option<ReleaseFeatures>,
     /// Each `VOLUME` of the image.
     pub volumes: Vec<PathBuf>,
-    /// Things that each server is asked for.
+    /// Requirements that each server checks itself.
     pub host_requirements: ReleaseRequirements,
-    /// Whether the group returns to the release, which nothing may hold up.
+    /// Whether the group rolls back to the release. Nothing may block a rollback.
     pub is_rollback: bool,
 }
 
 impl PreflightRequirements {
-    /// Returns the demands of the release with these files. Blocks.
+    /// Returns the requirements of the release whose files are in `tree`. Blocks.
     pub fn for_release(spec: &ServiceSpec, tree: &Path) -> Self {
         if let Some(container) = &spec.container {
             let mut volumes =
@@ -95,7 +97,7 @@ impl PreflightRequirements {
 }
 
 impl PreflightFacts {
-    /// Returns the faults in the files of a group's variables. Blocks.
+    /// Blocks.
     pub fn env_file_problems(config: &Config, group: &GroupName) -> Vec<VariablesProblem> {
         let is_new = !current_link(&config.data_dir, group).exists();
         config
@@ -105,7 +107,7 @@ impl PreflightFacts {
             .unwrap_or_default()
     }
 
-    /// Looks at this server. Blocks.
+    /// Inspects this server. Blocks.
     pub fn detect(config: &Config, group: &GroupName) -> Self {
         let settings = config.groups.get(group);
         Self {
@@ -132,7 +134,8 @@ impl PreflightFacts {
         }
     }
 
-    /// Describes the data that a person expects to outlast a release, and that this server would not keep.
+    /// Describes the data that an admin expects to survive a deployment, but that this server would
+    /// not keep.
     pub fn data_loss_warning(
         &self,
         requirements: &PreflightRequirements,
@@ -237,7 +240,8 @@ fn check_env_files(group: &GroupConfig, is_new: bool) -> Vec<VariablesProblem> {
             consumer: reader,
             strips_exports: is_fixed(OUTPUT_COPY_EXTENSION),
         };
-        // Its next output may be right, and only a start would show that.
+        // The command's next output may be valid, and only a start would show that. So the problem
+        // is never fatal.
         problems.extend(source.problems().into_iter().map(|problem| VariablesProblem {
             gravity: problem.gravity.max(VariablesSeverity::Lost),
             ..problem

@@ -1,4 +1,8 @@
-//! Preparation of a server for a release: its user, the paths of `persist`, and the group's directory.
+//! Provisions a server for a release: creates the service's user, the paths of `persist`, and the
+//! group's directory.
+//!
+//! The group's directory *shows* a release through a *view*, which is a tree of the release's files
+//! that other programs can read.
 
 use std::io;
 use std::os::unix::fs::lchown;
@@ -19,11 +23,12 @@ use baton_host::user::{self, Owner};
 /// Other groups of this server that use the same files.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PathOverlaps {
-    /// Group whose directory a release of this one would cover: it is the same, or below it.
+    /// Group whose directory is the same as this group's or inside it, so that a release of this
+    /// group would hide it.
     covered: Option<GroupName>,
-    /// Groups whose releases would cover the directory of this one.
+    /// Groups whose releases would hide this group's directory.
     covering: Vec<(GroupName, GroupDirectory)>,
-    /// Groups whose `persist` has a path in common with this one, each with that path.
+    /// Groups that share a `persist` path with this group, each with the shared path.
     persist: Vec<(GroupName, PathBuf)>,
 }
 
@@ -80,7 +85,8 @@ impl Launcher {
         })
     }
 
-    /// Returns the home directory that baton gives to that user. Its own users have none, and `www-data` does not own its one.
+    /// Returns the home directory that baton creates for the service's user. The users that baton
+    /// creates have none, and `www-data` does not own its home.
     pub(crate) fn home(&self) -> Option<PathBuf> {
         self.user()
             .filter(|user| self.config.converted.is_none() && !user::owns_home(user))
@@ -99,10 +105,12 @@ impl Launcher {
             .any(|link| self.store.current_link(link).exists())
     }
 
-    /// Refuses a release that does not fit the settings of this server. Must be called before the group's link points at it.
+    /// Rejects a release that does not fit the settings of this server. Must be called before the
+    /// group's link points at it.
     ///
-    /// A group that begins with this release gets a directory that shows its releases. One that has run here before keeps its
-    /// directory as it is if that has files, also if it shares it with another group.
+    /// If this is the group's first release here, its directory is claimed to show releases. If the
+    /// group has run here before, its directory stays as it is when it contains files or is shared
+    /// with another group.
     pub(crate) fn validate_and_claim(&self, launch: &Launch) -> Result<(), String> {
         self.check_kind(launch)?;
         if self.kind.start_method() == StartMethod::DropIn && !launch.spec.once.is_empty() {
@@ -192,7 +200,8 @@ impl Launcher {
         ))
     }
 
-    /// Makes the user with its home, and the paths of `persist` that the server lacks. An adopted unit has both already. Blocks.
+    /// Creates the user, its home, and the missing paths of `persist`. An adopted unit already has
+    /// them. Blocks.
     pub(crate) fn provision(&self, launch: &Launch) -> Result<(), String> {
         let user = self.user();
         let failed = |error| format!("the user {}: {error}", user.as_deref().unwrap_or_default());
@@ -211,7 +220,8 @@ impl Launcher {
         user.map_or(Ok(()), |user| self.chown_private_files(launch, &user))
     }
 
-    /// Gives each database a directory of its own, and returns those that a process has open. Blocks.
+    /// Gives each database a directory of its own, and returns those that a process has open.
+    /// Blocks.
     pub(crate) fn separate_databases(&self) -> Result<Vec<PathBuf>, String> {
         self.directory().separate_databases(self.user().and_then(|it| Owner::from_name(&it).ok()))
     }
@@ -234,7 +244,8 @@ impl Launcher {
         self.store.set_current_in(link, release, &tree).map_err(|it| it.to_string())
     }
 
-    /// Gives the files of a release that not everybody may read to the service's user. Blocks.
+    /// Makes the service's user the owner of the release's files that are not world-readable.
+    /// Blocks.
     pub(crate) fn chown_private_files(&self, launch: &Launch, user: &str) -> Result<(), String> {
         match user {
             "" | "root" => Ok(()),
@@ -244,8 +255,8 @@ impl Launcher {
         }
     }
 
-    /// Lets the directory of an adopted service show `release` and all later ones, if the server asks for that. `own` is the
-    /// release that the directory holds. Blocks.
+    /// Makes the directory of an adopted service show `release` and all later ones, if
+    /// `show_release` is set. `own` is the release that the directory currently holds. Blocks.
     pub(crate) fn take_over(
         &self,
         release: ReleaseId,
@@ -269,8 +280,9 @@ impl Launcher {
         directory.take_over(change).map_err(directory.error_context())
     }
 
-    /// Returns the work that shows a release at the group's directory, if that shows releases. Without `force`, a view of the same
-    /// release stays, and the work only completes what a crash may have interrupted.
+    /// Returns a closure that shows a release at the group's directory; `None` if that directory
+    /// does not show releases. Unless `force` is set, an existing view of the same release is kept,
+    /// and the closure only completes what a crash may have interrupted.
     pub(crate) fn show_release_task(
         &self,
         launch: &Launch,
@@ -290,13 +302,15 @@ impl Launcher {
         })
     }
 
-    /// Makes the tree that a unit mounts for a release that is to start soon, and drafts its view if the group's directory shows releases. Blocks.
+    /// Prepares a release that will start soon: creates the tree that its unit mounts, and drafts
+    /// its view if the group's directory shows releases. Blocks.
     pub(crate) fn copy_ahead(&self, release: ReleaseId) -> Result<(), String> {
         let launch = self.load(release)?;
         if self.kind.start_method() != StartMethod::Shim
             && (launch.kind.has_process() || !launch.spec.tasks.is_empty())
         {
-            // This fails for a new path of `persist`, which only the start provides. The start also reports any other error.
+            // This fails for a new path of `persist`, which only the start creates. The start also
+            // reports any other error.
             let _ = self.mountable_tree(&launch);
         }
         if !self.shows_releases(&launch) {
@@ -310,7 +324,8 @@ impl Launcher {
     fn shows_releases(&self, launch: &Launch) -> bool {
         let directory = self.directory();
         let is_ours = match self.kind.start_method() {
-            // A slot without a link runs from the directory itself, which must stay as it is until another slot gets the users.
+            // A slot without a link runs from the directory itself, which must not change until
+            // another slot gets the traffic.
             StartMethod::DropIn => {
                 self.config.show_release
                     && directory.is_taken_over()

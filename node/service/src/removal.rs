@@ -1,6 +1,7 @@
-//! End of the service of a removed group: everything that baton has started stops, and its units go. The service's data stays.
+//! Cleans up after a group is removed: stops everything that baton has started, and deletes its
+//! units. The service's data stays.
 //!
-//! The server's configuration may no longer have the group, so the units are found by their names.
+//! The group may already be gone from the server's configuration, so the units are found by name.
 
 use std::path::Path;
 
@@ -20,10 +21,11 @@ use baton_host::build_caches;
 use baton_host::config::generated_unit_name;
 use baton_host::store::Store;
 
-/// Beginning of each unit file that baton writes. An administrator's unit may have the same name.
+/// Header of each unit file that baton generates. The name is not enough, because an admin's unit
+/// may have the same one.
 const WRITTEN_BY_BATON: &str = "# Written by baton";
 
-/// Places of a group's service on this server.
+/// Paths that the removal of a group's service needs.
 pub(super) struct Removal<'a> {
     pub(super) group: &'a GroupName,
     /// Directory at which the server shows the release, if the configuration still names it.
@@ -34,7 +36,7 @@ pub(super) struct Removal<'a> {
 }
 
 impl Removal<'_> {
-    /// Takes every step that is left. After an error or a kill, it can be called again.
+    /// Performs the remaining steps. It is safe to call again after an error or a crash.
     pub(super) async fn run(&self) -> Result<(), String> {
         let jobs = self.run_dir.join(JOBS_DIR).join(self.group.as_str());
         let runs = Vec::from_iter(entries(&jobs).flat_map(|job| entries(&job)));
@@ -63,12 +65,13 @@ impl Removal<'_> {
         for link in instances.iter().map(slot_link).chain([self.group.to_string()]) {
             self.store.remove_current(&link).map_err(|it| it.to_string())?;
         }
-        // A shim keeps its directory, and a command that was killed may have left the other file.
+        // A shim keeps its directory, and a killed command may have left the variables file of a
+        // build behind.
         let secrets = states.iter().map(|dir| dir.join(RUN_VARIABLES_FILE));
         secrets
             .chain([environment::build_env_file(self.group.as_str())])
             .for_each(|it| _ = std::fs::remove_file(it));
-        // With these files, a new service of the group would count as one that a person has stopped.
+        // If these files stayed, a new service of the group would count as stopped by an admin.
         for dir in states.iter().filter(|dir| !dir.join(SOCKET_FILE).exists()) {
             baton_files::remove::tree(dir)
                 .map_err(|error| format!("{}: {error}", dir.display()))?;

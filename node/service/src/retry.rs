@@ -7,10 +7,10 @@ use baton_base::backoff::Backoff;
 use baton_base::id::GroupName;
 use tokio::time::sleep;
 
-/// Pauses after failures. They grow, so that a long outage costs little.
+/// The delays grow, so that a long outage costs little.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
-/// Attempts at one task. Only the first failure is logged.
+/// Retry state of one operation. Only the first failure is logged.
 pub(crate) struct Retry<'a> {
     group: &'a GroupName,
     operation: &'static str,
@@ -22,7 +22,6 @@ impl<'a> Retry<'a> {
         Self { group, operation, backoff: BACKOFF }
     }
 
-    /// Waits before the next attempt.
     pub(crate) async fn wait_after_failure(&mut self, error: &impl Display) {
         if self.backoff.failures() == 0 {
             tracing::error!(group = %self.group, %error, "{}; tried until it succeeds", self.operation);

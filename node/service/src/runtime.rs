@@ -1,4 +1,5 @@
-//! Runtimes in a release, and the way in which its processes find them.
+//! Sets `PATH` and other variables so that a release's processes find the language runtimes and npm
+//! executables that it bundles.
 
 use std::path::Path;
 
@@ -7,25 +8,29 @@ use baton_spec::service::{ReadinessProbe, ServiceSpec};
 
 use super::requirements::SYSTEM_PATH;
 
-/// Authorities that Debian, Ubuntu and Red Hat trust. A runtime would look for its own at the place of its build.
+/// System CA bundles of Debian, Ubuntu and Red Hat. By default, a runtime would look for its bundle
+/// at the path where it was built.
 const CA_BUNDLES: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
-/// Variables that lead a runtime to its files. Another group sees them at another place than the build did.
+/// Variables that point a runtime to its files. Another group sees those files at a different path
+/// than the build did.
 const PATH_VARIABLES: [(&str, &str); 2] =
     [("JAVA_HOME", "lib/jvm"), ("PYTHONTZPATH", "share/zoneinfo")];
 
-/// Directory in which npm, pnpm and Yarn put the programs of packages.
+/// Directory in which npm, pnpm and Yarn put the executables of packages.
 pub(crate) const NODE_BIN_DIR: &str = "node_modules/.bin";
 
-/// Returns the directories with the programs of a release that has runtimes. A virtual environment has the same Python, with its packages.
+/// Returns the executable directories of a release that bundles runtimes. A virtual environment
+/// comes first: it has the same Python, plus its packages.
 pub(crate) fn bin_directories(tree: &Path) -> Vec<String> {
     let virtual_ones =
         ["venv", ".venv"].into_iter().filter(|name| tree.join(name).join("pyvenv.cfg").is_file());
     virtual_ones.chain([DIRECTORY]).map(|it| format!("{it}/bin")).collect()
 }
 
-/// Lets all commands of a release use its runtimes. They see the files of the `tree` at `runtime_root`.
+/// Makes all commands of a release prefer its bundled runtimes. `runtime_root` is the path at which
+/// the commands see `tree`.
 pub(crate) fn use_bundled_runtimes(spec: &mut ServiceSpec, tree: &Path, runtime_root: &Path) {
     let (bundled, shown) =
         (bin_directories(tree), |path: &str| runtime_root.join(path).display().to_string());
@@ -53,8 +58,8 @@ pub(crate) fn use_bundled_runtimes(spec: &mut ServiceSpec, tree: &Path, runtime_
     }
 }
 
-/// Lets all commands of a release find the programs of its npm packages. These come last, because packages bring programs with names
-/// such as `which`, which must not hide those of the system.
+/// Lets all commands of a release find the executables of its npm packages. They come last in
+/// `PATH`, because packages bring executables such as `which` that must not shadow the system's.
 pub(crate) fn add_node_bin_dir(spec: &mut ServiceSpec, tree: &Path, runtime_root: &Path) {
     if !tree.join(NODE_BIN_DIR).is_dir() {
         return;
@@ -76,12 +81,12 @@ pub(crate) fn add_node_bin_dir(spec: &mut ServiceSpec, tree: &Path, runtime_root
     }
 }
 
-/// Returns whether a program is named without its place.
+/// Returns whether `program` is a plain name that must be looked up in `PATH`.
 fn is_bare_name(program: &str, tree: &Path) -> bool {
     !program.contains('/') && !tree.join(program).is_file()
 }
 
-/// Returns the first word of each command. systemd does not look for that in `PATH`.
+/// Returns the executable of each command. systemd does not look it up in `PATH`.
 fn executables_mut(spec: &mut ServiceSpec) -> impl Iterator<Item = &mut String> {
     let probe = match &mut spec.ready.probe {
         ReadinessProbe::Command(command) => Some(command),

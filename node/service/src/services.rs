@@ -1,4 +1,5 @@
-//! All services of this server: the task of each instance, tasks of releases, and their logs.
+//! Entry point to the services of this server: starts an async task for each instance, runs the
+//! tasks and jobs of releases, and reads their logs.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -44,13 +45,14 @@ use baton_host::config::{Config, GroupConfig, UnitConfig};
 use baton_host::modified_files::ModifiedFiles;
 use baton_host::store::Store;
 
-/// Purpose of the key that hides settings, for its derivation from the node's key.
+/// Context for deriving the key of the settings hashes from the node's key.
 const SETTINGS_KEY_CONTEXT: &str = "baton 2026-12 hashes of a service's settings";
 
 /// Groups of this server, each with the kind of its service.
 pub(crate) type Groups = BTreeMap<GroupName, (ServiceKind, GroupConfig)>;
 
-/// Returns the groups of a configuration, or the first one whose settings work only under systemd.
+/// Returns the groups of a configuration with their kinds. Fails with the first group whose
+/// settings need systemd, if `init` is not systemd.
 pub fn classify_groups(config: &Config, init: InitSystem) -> Result<Groups, GroupName> {
     let with_kind = |(name, group): (&GroupName, &GroupConfig)| {
         let kind = ServiceKind::from_config(group, init).ok_or_else(|| name.clone())?;
@@ -59,7 +61,7 @@ pub fn classify_groups(config: &Config, init: InitSystem) -> Result<Groups, Grou
     config.groups.iter().map(with_kind).collect()
 }
 
-/// Means to run the services of this server.
+/// Shared resources for running the services of this server.
 pub struct Services {
     groups: Groups,
     node: NodeName,
@@ -70,18 +72,18 @@ pub struct Services {
     agent_check: Option<Arc<AgentCheck>>,
     secrets: SecretRedactor,
     settings_key: SettingsKey,
-    /// Notes of each group, to which its instances and its tasks add.
+    /// Notes that the instances and tasks of each group collect.
     notes: BTreeMap<GroupName, DeployNotes>,
-    /// Draft of each group. One slot makes it, and the other one takes it up.
+    /// Draft of each group's next view. One slot creates it, and the other one uses it.
     drafts: BTreeMap<GroupName, ViewDraft>,
     mesh_settings: BTreeMap<GroupName, SharedMeshSettings>,
     limits: BTreeMap<GroupName, SharedWorkerLimits>,
-    /// Signal that ends all services when the machine shuts down.
+    /// Signal that stops all services when the machine shuts down.
     pub shutdown: Shutdown,
 }
 
 impl Services {
-    /// Creates the means. `seed` is that of the node's key.
+    /// `seed` is the seed of the node's key.
     pub fn new(
         config: &Config,
         groups: Groups,
@@ -119,7 +121,7 @@ impl Services {
         }
     }
 
-    /// Lets the processes of a group start with these settings from now on.
+    /// Sets the settings for future starts of the group's processes.
     pub fn set_mesh_settings(&self, group: &GroupName, offer: ProcessSettings) {
         let revisions = [&offer.current].into_iter().chain(offer.on_trial.iter().map(|(_, it)| it));
         self.secrets.add_values(revisions.flat_map(|it| readable_variables(it)));
@@ -128,7 +130,8 @@ impl Services {
         }
     }
 
-    /// Returns the work that stops the workers which an order forbids. It gives `None` if another order comes first.
+    /// Returns a future that stops the workers that `order` forbids. It resolves to `None` if a
+    /// newer one supersedes `order`.
     pub fn limit_workers(
         &self,
         group: &GroupName,
@@ -153,7 +156,8 @@ impl Services {
         }
     }
 
-    /// Starts the task of each instance, and returns the queues of their actions. Each task first tells what is running.
+    /// Starts the task of each instance, and returns their handles. Each task first reports what is
+    /// running.
     pub fn start(
         &self,
         events: &mpsc::Sender<(InstanceName, ServiceEvent)>,
@@ -209,7 +213,7 @@ impl Services {
         }
     }
 
-    /// Runs a task of a release beside the instance in `slot`, or finds out how it has ended.
+    /// Runs a task of a release beside the instance in `slot`, or recovers its outcome.
     pub async fn run_task(&self, action: TaskAction, slot: Slot) -> (PermitId, TaskOutcome) {
         let (TaskAction::Start(permit, _) | TaskAction::Find(permit, _)) = action;
         (permit, self.run_task_request(action.into(), slot).await)
@@ -223,7 +227,6 @@ impl Services {
         outcome
     }
 
-    /// Returns the processes that runs of jobs have left.
     pub fn leftovers(&self) -> Leftovers {
         Leftovers::new(self.run_dir.clone(), self.shim.clone())
     }
@@ -236,10 +239,12 @@ impl Services {
         tasks::execute(request, launcher, runner).await
     }
 
-    /// Stops the service of a removed group for good, unless the unit is the administrator's own. No instance may watch it.
+    /// Stops the service of a removed group permanently, unless its unit is adopted. No instance
+    /// may be supervising it.
     pub async fn remove_service(&self, group: &GroupName) -> ServiceRemains {
         let launcher = self.launcher(&Slot::First.with_name(group));
-        // A unit that was deleted from `node.toml` still has its drop-in file, and cannot start without the release.
+        // A unit that was deleted from `node.toml` still has its drop-in file, and cannot start
+        // without the release.
         let link = self.store.current_link(group.as_str());
         let is_mounted = systemd::drop_in::mounted_links().contains(&link);
         if is_mounted
@@ -248,7 +253,7 @@ impl Services {
             tracing::warn!(%group, "the group was removed, and its adopted unit runs on. To give it back, with the unit in node.toml: baton group set {group}, then baton unadopt -g {group}");
             return ServiceRemains::AdoptedUnit;
         }
-        // If the group has never run here, the views at its directory are those of another one.
+        // If the group has never run here, the views at its directory belong to another group.
         let directory = launcher.filter(|it| it.has_run(group)).map(|it| it.directory());
         let (run_dir, store, shim) = (&self.run_dir, &self.store, &self.shim);
         let removal = Removal { group, directory, run_dir, store, shim };
@@ -261,7 +266,8 @@ impl Services {
         ServiceRemains::Nothing
     }
 
-    /// Reads the files that the groups' directories show. Tells `pace` the size of each read. Blocks.
+    /// Verifies the files that the groups' directories show. Calls `pace` with the size of each
+    /// read. Blocks.
     pub fn scrub_directories(
         &self,
         pace: &mut dyn FnMut(u64),
@@ -276,7 +282,6 @@ impl Services {
         self.groups.keys().filter_map(scrub).collect_map()
     }
 
-    /// Finds out the environment of an instance.
     pub async fn environment(&self, instance: &InstanceName) -> Result<ServiceEnvironment, String> {
         let none = || format!("this server runs no service of the group {}", instance.name);
         let (launcher, runner) = self.task_runner(instance).ok_or_else(none)?;
@@ -310,7 +315,8 @@ impl Services {
         }
     }
 
-    /// Returns what runs commands in the environment of an instance; `None` if this server has no such group.
+    /// Returns the runner for commands in the environment of an instance; `None` if this server has
+    /// no such group.
     fn task_runner(&self, instance: &InstanceName) -> Option<(Launcher, TaskRunner)> {
         let launcher = self.launcher(instance)?;
         let runner = match launcher.kind.start_method() {
@@ -353,8 +359,8 @@ impl Services {
     }
 }
 
-/// Returns a group that would lose a slot with an instance by this configuration. Nobody would supervise that instance, or ever
-/// stop it.
+/// Returns a group whose second slot has an instance, although `config` has no second slot. Nothing
+/// would supervise that instance, or ever stop it.
 pub fn find_orphaned_slot(config: &Config, store: &Store) -> Result<Option<GroupName>, StoreError> {
     for (group, _) in config.groups.iter().filter(|(_, it)| it.second.is_none()) {
         if store.current(&slot_link(&Slot::Second.with_name(group)))?.is_some() {
@@ -364,7 +370,8 @@ pub fn find_orphaned_slot(config: &Config, store: &Store) -> Result<Option<Group
     Ok(None)
 }
 
-/// Adapts the links of the slots to the configuration.
+/// Updates the release links of the slots after a second slot was added to or removed from the
+/// configuration.
 pub fn link_slots(config: &Config, store: &Store) -> Result<(), StoreError> {
     for (group, settings) in &config.groups {
         let [first, second] = Slot::BOTH.map(|slot| slot_link(&slot.with_name(group)));

@@ -1,6 +1,6 @@
-//! Settings of a service that have changed since it was started.
+//! Detects which settings of a service have changed since it started.
 //!
-//! Values can be secret, so only keyed hashes of them are compared and stored.
+//! Values can be secret, so only their keyed hashes are compared and stored.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,10 +15,11 @@ use serde::{Deserialize, Serialize};
 use super::env_files::parse_entries;
 use baton_files::access::FileAccess;
 
-/// Name of the file with the settings of a running service. It is written once the service has started.
+/// Name of the file with the settings of a running service. It is written once the service has
+/// started.
 pub(crate) const SETTINGS_FILE: &str = "settings";
 
-/// Bytes of a file that are compared. Files with settings are smaller.
+/// Only this much of a file is compared. Settings files are smaller.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Name under which a change of the service's command is reported.
@@ -36,7 +37,7 @@ pub struct SettingsFiles {
     pub(crate) credentials: BTreeMap<String, PathBuf>,
     /// Options that the server's configuration gives to a container.
     pub(crate) container: Vec<String>,
-    /// Directory at which the process has its release, if the configuration names another one.
+    /// Directory at which the process sees its release, if the configuration names a different one.
     pub(crate) former_directory: Option<PathBuf>,
 }
 
@@ -45,7 +46,7 @@ pub struct SettingsFiles {
 pub struct SettingsHashes(BTreeMap<String, [u8; 32]>);
 
 impl SettingsHashes {
-    /// Returns the settings with which a service would be started now.
+    /// Hashes the settings with which a service would start at this moment.
     pub(crate) fn compute(key: &SettingsKey, run: &ProcessSpec, files: &SettingsFiles) -> Self {
         let mut hashes = BTreeMap::new();
         let mut add = |name: &str, value: &[u8]| {
@@ -92,7 +93,7 @@ impl SettingsHashes {
     }
 }
 
-/// Reads a file. One that does not exist has no settings.
+/// A missing file counts as empty.
 fn read(path: &Path) -> Vec<u8> {
     let mut bytes = Vec::new();
     let file = File::open(path).map(|file| file.take(FILE_BYTES_MAX));
@@ -100,8 +101,9 @@ fn read(path: &Path) -> Vec<u8> {
     bytes
 }
 
-/// Returns the variables that a text sets, as they are written. A value in quotes may have several lines, such as a private key. None
-/// of them may pass for a name, because names are shown.
+/// Returns the variables that `text` sets, with their raw values. A quoted value, such as a private
+/// key, may span several lines. None of those lines may be mistaken for a name, because names are
+/// shown in reports.
 fn parse_variables(text: &str) -> Vec<(&str, String)> {
     let is_name = |name: &str| {
         !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')

@@ -1,6 +1,8 @@
-//! Effect of each setting of a group on one server, for every kind of service. A setting takes effect, or this says why it does not.
+//! Determines which settings of a group take effect on one server, and explains why the others do
+//! not.
 //!
-//! The mesh has the [`RequestedSettings`], the server its [`LocalGroupSettings`], and the release decides whether a process runs.
+//! Three inputs decide this: the mesh's [`RequestedSettings`], the server's [`LocalGroupSettings`],
+//! and the release's [`ReleaseFeatures`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -22,7 +24,7 @@ use baton_files::engine::ContainerEngine;
 use baton_host::config::{GroupConfig, UnitConfig};
 use baton_host::site::{self, SiteEdition, SiteKind};
 
-/// Settings that the mesh has for a group.
+/// Settings that the mesh stores for a group.
 #[derive(Clone, Debug, Default)]
 pub struct RequestedSettings {
     /// Ports, paths and kind.
@@ -49,7 +51,7 @@ impl RequestedSettings {
     }
 }
 
-/// Facts of a release that decide over the settings of its group.
+/// Properties of a release that determine which group settings apply.
 #[derive(Clone, Debug)]
 pub struct ReleaseFeatures {
     /// Whether the release has no process.
@@ -61,7 +63,6 @@ pub struct ReleaseFeatures {
 }
 
 impl ReleaseFeatures {
-    /// Returns the facts of a `baton.toml`.
     pub fn from_spec(spec: &ServiceSpec) -> Self {
         let runs = [&spec.run].into_iter().chain(spec.workers.values());
         let variables = runs.flat_map(|run| run.env.keys().cloned()).collect_set();
@@ -74,20 +75,21 @@ impl ReleaseFeatures {
     }
 }
 
-/// Facts of one server that decide over the settings of a group.
+/// Properties of one server that determine which group settings apply.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LocalGroupSettings {
-    /// Kind for which the server is prepared.
+    /// Kind for which the server is provisioned.
     kind: Option<GroupKind>,
-    /// Whether baton's site for nginx has the port of the service.
+    /// Whether the nginx site that baton generates listens on the port of the service.
     listens: bool,
-    /// Form of that site.
+    /// Format version of that nginx site.
     edition: SiteEdition,
     /// Paths of `persist`.
     persist: Vec<PathBuf>,
     /// Whether the release in service has no process.
     shows_files: bool,
+    /// Whether the server passes the group's environment variables to the service (`group_env`).
     takes_variables: bool,
     /// Names of the group's settings that `node.toml` overrides.
     overridden: BTreeSet<String>,
@@ -95,12 +97,12 @@ pub struct LocalGroupSettings {
     vars: BTreeSet<String>,
     /// Names of the variables of `env_file` and `env_command`.
     variables: BTreeSet<String>,
-    /// Keys of the server's table, with their values if these cannot be secret.
+    /// Keys of the group's table in `node.toml`, with their values if these cannot be secret.
     pub keys: BTreeMap<String, String>,
 }
 
 impl LocalGroupSettings {
-    /// Looks at this server. Blocks.
+    /// Inspects this server. Blocks.
     pub fn detect(group: &GroupName, config: &GroupConfig, keys: BTreeMap<String, String>) -> Self {
         let unit = &config.php_unit().unwrap_or_else(|| config.unit.clone());
         Self {
@@ -117,15 +119,16 @@ impl LocalGroupSettings {
         }
     }
 
-    /// Describes each setting that has no effect here, with the way to give it one. `release` is `None` if that is not
-    /// known. The paths of `persist` are the matter of [`PreflightFacts::data_loss_warning`](super::preflight::PreflightFacts::data_loss_warning).
+    /// Describes each setting that has no effect on this server, and how to fix that. `release` is
+    /// `None` if it is unknown. The paths of `persist` are checked by
+    /// [`PreflightFacts::data_loss_warning`](super::preflight::PreflightFacts::data_loss_warning).
     pub fn ineffective_settings(
         &self,
         group: &str,
         requested: &RequestedSettings,
         release: Option<&ReleaseFeatures>,
     ) -> Vec<String> {
-        // A new setting must be named here.
+        // Destructured in full, so that a new setting cannot be forgotten here.
         let RequestedSettings { layout, vars, variables } = requested;
         let ServiceLayout {
             kind,
@@ -196,7 +199,7 @@ impl LocalGroupSettings {
         warnings
     }
 
-    /// Says why the server's site could not follow the rules of a release.
+    /// Returns why the server's nginx site cannot apply the rules of a release, if it cannot.
     pub fn site_blocker(&self, group: &str, release: &ReleaseFeatures) -> Option<String> {
         let kind =
             self.kind.filter(|kind| kind.is_site() && release.site != SiteRules::default())?;
@@ -206,12 +209,12 @@ impl LocalGroupSettings {
         }
     }
 
-    /// Returns whether the server is prepared for images.
+    /// Returns whether the server is provisioned for images.
     pub fn has_engine(&self) -> bool {
         self.kind.is_some_and(|kind| !kind.is_site())
     }
 
-    /// Returns whether the server is prepared for files alone.
+    /// Returns whether the server is provisioned to serve only files.
     pub fn is_site(&self) -> bool {
         self.kind.is_some_and(GroupKind::is_site)
     }
@@ -222,7 +225,6 @@ fn join_names<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
     (!names.is_empty()).then(|| list_paths(&names))
 }
 
-/// Returns the kind for which a server's settings prepare it.
 pub fn provisioned_kind(config: &GroupConfig) -> Option<GroupKind> {
     match (config.site, config.container.as_ref().map(|it| it.engine)) {
         (Some(SiteKind::Static), _) => Some(GroupKind::Static),
@@ -233,13 +235,13 @@ pub fn provisioned_kind(config: &GroupConfig) -> Option<GroupKind> {
     }
 }
 
-/// Returns the names of the variables that the server itself gives to a unit. Blocks.
+/// Returns the names of the variables that `env_file` and `env_command` give to a unit. Blocks.
 pub(crate) fn local_variables(unit: &UnitConfig) -> BTreeSet<String> {
     let printed = (!unit.environment.command.is_empty()).then(|| last_output_path(unit));
     unit.environment.file.iter().chain(&printed).flat_map(|it| names_in(it)).collect_set()
 }
 
-/// Says how to add a path to `persist`, in the way that works for a server with these settings.
+/// Explains how to add a path to `persist` on a server with these settings.
 pub fn persist_hint(group: &GroupName, settings: Option<&GroupConfig>) -> String {
     match settings.is_some_and(|it| it.has_custom_directory) {
         true => format!(

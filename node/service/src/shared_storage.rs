@@ -1,4 +1,5 @@
-//! Directories of `persist` on this server, and the marker file that shows whether another server has the same ones.
+//! Checks whether the paths of `persist` are on storage that several servers share. One server
+//! creates a marker file, and the others look for it.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -10,48 +11,50 @@ use serde::{Deserialize, Serialize};
 use super::directory::GroupDirectory;
 use baton_host::config::GroupConfig;
 
-/// Numbers of NFS, CIFS, SMB 2, Ceph and FUSE in statfs(2).
+/// Magic numbers of NFS, CIFS, SMB 2, Ceph and FUSE in statfs(2).
 const NETWORK_FS_TYPES: [i128; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];
 
-/// Beginning of the name of each marker.
 const MARKER_PREFIX: &str = ".baton-shared-";
 
-/// Files that projects bring along to keep or protect an empty directory.
+/// Files that projects ship to keep or protect an empty directory.
 const PLACEHOLDERS: [&str; 4] = [".gitignore", ".gitkeep", ".keep", ".htaccess"];
 
-/// Entries that the search for data reads. A larger tree counts as data.
+/// Limit on the entries that the search for data reads. A larger tree counts as data.
 const ENTRIES_MAX: usize = 10_000;
 
-/// Number of one check. Each marker has a new name, because NFS remembers the names that it has not found.
+/// Identifies the marker file of one check. Each check uses a new name, because NFS caches failed
+/// lookups.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct StorageMarker(pub u64);
 
-/// Path at which a service keeps files of its users.
+/// Status of one path in which a service stores its users' files.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PersistPathStatus {
     /// Path as `persist` names it.
     pub path: PathBuf,
-    /// Place at which a person mounts shared storage; `None` for a volume of a container engine.
+    /// Path at which an admin would mount shared storage; `None` for a volume of a container
+    /// engine.
     pub place: Option<PathBuf>,
-    /// Whether it lies on another file system than the system's own. Of servers that share it, at least one has mounted it.
+    /// Whether the path is on another file system than `/`. If servers share the path, at least one
+    /// of them has mounted it.
     pub is_mounted: bool,
-    /// Whether its file system is one for networks.
+    /// Whether the path is on a network file system.
     #[serde(default)]
     pub is_remote: bool,
-    /// Whether the marker is there.
     pub has_marker: bool,
-    /// Whether it holds anything that users would miss. Only a look at [`CheckedPaths::All`] finds that out.
+    /// Whether the path holds anything that users would miss. Only a check with
+    /// [`CheckedPaths::All`] sets this.
     #[serde(default)]
     pub has_data: bool,
 }
 
-/// Paths of `persist` that a check is about.
+/// Which paths of `persist` a check covers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckedPaths {
     /// The directories alone.
     #[default]
     Directories,
-    /// Single files too, whose marker lies beside them.
+    /// Directories and single files. The marker for a file goes into its parent directory.
     All,
 }
 
@@ -61,7 +64,6 @@ struct Location {
     display_path: PathBuf,
     /// Path at which the data is.
     real_path: PathBuf,
-    /// Directory that gets the marker.
     marker_dir: PathBuf,
 }
 
@@ -109,7 +111,8 @@ fn locations(config: &GroupConfig, paths: CheckedPaths) -> Vec<(PathBuf, Option<
     found.collect()
 }
 
-/// Returns whether `path` is a file with content, or has any file below it besides placeholders. Blocks.
+/// Returns whether `path` is a non-empty file, or a directory that contains any file other than
+/// placeholders. Blocks.
 pub(crate) fn has_user_data(path: &Path) -> bool {
     if let Ok(file) = path.metadata()
         && !file.is_dir()
@@ -138,7 +141,7 @@ impl StorageMarker {
         format!("{MARKER_PREFIX}{:016x}", self.0)
     }
 
-    /// Looks at the paths of a group. Blocks.
+    /// Returns the status of each of a group's paths. Blocks.
     pub fn inspect(self, config: &GroupConfig, paths: CheckedPaths) -> Vec<PersistPathStatus> {
         let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
         let kept = locations(config, paths).into_iter().map(|(path, location)| {
@@ -164,17 +167,19 @@ impl StorageMarker {
         kept.collect()
     }
 
-    /// Puts the marker into the directory at `path`. [`Self::inspect`] tells whether that has worked. Blocks.
+    /// Creates the marker in the directory at `path`. Use [`Self::inspect`] to find out whether
+    /// that worked. Blocks.
     pub fn create(self, config: &GroupConfig, path: &Path) {
         self.run_as_owner(&["touch"], config, path);
     }
 
-    /// Takes the marker away again. Blocks.
+    /// Blocks.
     pub fn remove(self, config: &GroupConfig, path: &Path) {
         self.run_as_owner(&["rm", "-f"], config, path);
     }
 
-    /// NFS gives root no rights by default, and the owner of a directory can put links into it.
+    /// Runs as the directory's owner instead of root: NFS gives root no rights by default, and the
+    /// owner could plant symlinks there.
     fn run_as_owner(self, args: &[&str], config: &GroupConfig, path: &Path) {
         let found = locations(config, CheckedPaths::All).into_iter().find(|(kept, _)| kept == path);
         let Some(real) = found.and_then(|(_, location)| Some(location?.marker_dir)) else { return };

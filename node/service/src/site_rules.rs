@@ -1,4 +1,5 @@
-//! Keeps the includes of baton's site for nginx up to date: with the release in service, the balancers, and a person's own lines.
+//! Keeps the include files of baton's nginx site in sync with the release in service, the
+//! balancers, and the admin's config snippets.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
@@ -19,13 +20,12 @@ use baton_host::nginx::workers::NginxWorkers;
 use baton_host::site::{self, SiteEdition};
 use baton_host::store::write_atomically;
 
-/// Name of the file that exists from before a change of the includes until nginx has loaded them.
+/// Marker file that is created before the includes change, and deleted once nginx has reloaded.
 const RELOAD_PENDING_FILE: &str = "site-load-due";
 
-/// Pause between two looks at a site that is to change.
 const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Says why the root or the fallback of a release cannot lie where it does.
+/// Returns an error message if the root or the fallback of a release is inside a path of `persist`.
 pub(crate) fn persist_conflict(rules: &SiteRules, persist: &[PathBuf]) -> Option<String> {
     rules.fixed_paths().find_map(|(key, path)| {
         let kept = persist.iter().find(|kept| Path::new(&path).starts_with(kept))?;
@@ -37,7 +37,7 @@ pub(crate) fn persist_conflict(rules: &SiteRules, persist: &[PathBuf]) -> Option
 }
 
 impl Launcher {
-    /// Returns the rules of a release, with the paths that later releases have closed.
+    /// Returns the rules of a release, plus the paths that later releases have closed.
     fn effective_rules(&self, launch: &Launch) -> SiteRules {
         let mut rules = launch.spec.site.clone();
         let later =
@@ -48,7 +48,8 @@ impl Launcher {
         rules
     }
 
-    /// Gives nginx the rules of a release before the directory leads to it. Requests for the `previous` one keep its rules.
+    /// Gives nginx the rules of a release before the directory switches to it. Requests for the
+    /// `previous` release keep that release's rules.
     pub(crate) async fn prepare_site(
         &self,
         dir: &Path,
@@ -73,10 +74,11 @@ impl Launcher {
         .await
     }
 
-    /// Returns whether the site may serve files of the `previous` release by the rules of `launch`, which then open nothing that was closed.
+    /// Returns whether the site may serve files of the `previous` release under the rules of
+    /// `launch`. That is safe only if the rules expose nothing that was closed.
     pub(crate) fn may_serve_previous(&self, launch: &Launch, previous: Option<ReleaseId>) -> bool {
         let previous = previous.and_then(|release| self.load(release).ok());
-        // Without a root in its rules, a PHP site takes one of these.
+        // If its rules name no root, a PHP site uses one of these directories.
         let php_roots = |launch: &Launch| {
             ["web", "webroot", "public"]
                 .map(|root| launch.tree.join(root).join("index.php").exists())
@@ -88,21 +90,22 @@ impl Launcher {
             })
     }
 
-    /// Follows what has changed since the switch.
+    /// Applies the changes since the switch to this release.
     pub(crate) async fn sync_site(&self, dir: &Path, launch: &Launch) -> Result<(), String> {
-        // Before the log is known, the rules would lack what a later release has closed.
+        // Until the log is known, the rules would miss the paths that later releases have closed.
         if self.config.site.is_none() || self.mesh_settings.closed_later().is_none() {
             return Ok(());
         }
         let balancers = self.balancer_addresses().await;
-        // A name that does not resolve for a moment must not cost the site its HTTPS.
+        // A brief DNS failure must not remove a trusted proxy, which would break HTTPS for the
+        // site.
         if balancers.iter().any(Vec::is_empty) {
             return Ok(());
         }
         self.write_site(dir, self.effective_rules(launch), None, balancers).await
     }
 
-    /// Waits until nginx shows or has ended the page of a maintenance, as the order says.
+    /// Waits until nginx has started or stopped serving the maintenance page, as `order` specifies.
     pub(crate) async fn await_site(&self, dir: &Path, order: WorkerLimits) {
         let has_site = self.config.site.is_some()
             && self.has_run(&self.group)
@@ -118,7 +121,7 @@ impl Launcher {
             self.mesh_settings.wake();
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        // The workers of nginx from before end with their last request.
+        // Old nginx workers exit after their last request.
         let find =
             || NginxBinary::find().and_then(|program| Ok(program.pid_file(&program.test()?)));
         if has_site

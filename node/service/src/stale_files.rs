@@ -1,4 +1,5 @@
-//! Files that an ended process has left, and that would keep the next one from starting: pid files and unix sockets.
+//! Deletes pid files and unix sockets that an exited process has left behind, because they would
+//! keep the next one from starting.
 
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
@@ -10,16 +11,19 @@ use baton_api::systemctl::quote_argument;
 /// Names of directories in which programs keep such files.
 const RUNTIME_DIR_NAMES: [&str; 4] = ["tmp", "run", "pids", "sockets"];
 
-/// Script that tells whether the process in the pid file `$0` runs as the service's user, as a worker or the other instance may.
+/// Succeeds if the process in the pid file `$0` runs as the service's user, as a worker or the
+/// other instance might.
 const IS_ALIVE_SCRIPT: &str = r#"kill -0 "$(cat "$0")" 2>/dev/null"#;
 
-/// Script that tells whether a process has the socket `$0` open. The kernel lists the path as that process has written it, which may be
-/// relative to another directory. So each such path of the same name counts, and so does a table that cannot be read.
+/// Succeeds if a process has the socket `$0` open. The kernel lists the path as that process passed
+/// it, which may be relative to another directory. So any relative path with the same file name
+/// counts as open. The script also succeeds if the kernel's table cannot be read.
 const IS_BOUND_SCRIPT: &str = r#"[ -r /proc/net/unix ] || exit 0; while read -r _ _ _ _ _ _ _ path; do case $path in /*) [ "$path" -ef "$0" ] && exit 0;; "${0##*/}" | *"/${0##*/}") exit 0;; esac; done </proc/net/unix; exit 1"#;
 
 impl Launcher {
-    /// Returns the lines of a unit that delete these files before each start, also after a crash or a boot. They run as the service's
-    /// user. After a boot, another process may have the id of a pid file, and Rails, for one, then refuses to start.
+    /// Returns the unit lines that delete stale files before each start, including starts after a
+    /// crash or a boot. They run as the service's user. After a boot, another process may have the
+    /// id from a pid file, and Rails, for example, then refuses to start.
     pub(crate) fn stale_cleanup_lines(&self, launch: &Launch) -> String {
         let unit = &self.config.unit;
         let is_runtime_dir = |path: &&PathBuf| {
@@ -53,7 +57,8 @@ impl Launcher {
         pids + &sockets + &probed.collect::<String>()
     }
 
-    /// Deletes the socket of the probe if nobody listens on it. This is for a service under a shim, which has the daemon's own rights.
+    /// Deletes the probe's socket if nothing listens on it. This applies only under a shim, where
+    /// the service has the same privileges as the daemon.
     pub(crate) async fn delete_stale_socket(&self, launch: &Launch) {
         let is_under_shim =
             self.kind.start_method() == StartMethod::Shim && launch.kind.has_process();
@@ -66,7 +71,7 @@ impl Launcher {
         let is_refused =
             |error: std::io::Error| error.kind() == std::io::ErrorKind::ConnectionRefused;
         if is_socket && tokio::net::UnixStream::connect(socket).await.is_err_and(is_refused) {
-            // If this fails, so does the start, which says more.
+            // If this fails, the start fails too, with a better message.
             let _ = std::fs::remove_file(socket);
         }
     }

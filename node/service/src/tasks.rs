@@ -1,4 +1,5 @@
-//! Tasks and jobs of releases on this host. Such a command survives the daemon, and the next daemon finds out how it has ended.
+//! Runs the tasks and jobs of releases on this server. Such a command survives a restart of the
+//! daemon, and the next daemon recovers its outcome.
 
 use std::path::{Path, PathBuf};
 
@@ -17,21 +18,21 @@ use super::shim::client::{ServiceHandle, ShimCommand, ShimError, ShimUpdate};
 use super::shim::message::{ExitReport, ProcessExit, ShimServiceState, StartParams};
 use super::supervisor::unit::UnitSupervisor;
 
-/// Directory of the shims that run tasks, beside those of the services. No group can have this name.
+/// Directory for the shims that run tasks, next to the state directories of the services. No group
+/// can have this name.
 const TASKS_DIR: &str = ".tasks";
 
-/// Number of the signal that asks a task to end after its timeout, and the time that it then has.
+/// Signal that a task gets after its timeout, and its grace period.
 const STOP_SIGNAL_AND_GRACE: (i32, std::time::Duration) = (15, JOB_STOP_TIMEOUT);
 
-/// Program that runs tasks of a group.
 pub enum TaskRunner {
-    /// Shim of the task's own.
+    /// A dedicated shim for each task. The path is the daemon's run directory.
     Shim(ShimCommand, PathBuf),
     /// systemd, with the settings of the group's service.
     Unit(Box<UnitSupervisor>),
 }
 
-/// Order to run a command of a release, or to find out how it has ended.
+/// Request to run a task or a job, or to recover its outcome.
 pub struct TaskRunRequest {
     pub(crate) group: GroupName,
     trigger: TaskTrigger,
@@ -57,7 +58,6 @@ impl From<JobAction> for TaskRunRequest {
     }
 }
 
-/// Carries out an order, and returns how the command has ended.
 pub async fn execute(
     request: TaskRunRequest,
     launcher: Launcher,
@@ -88,7 +88,7 @@ pub async fn execute(
     outcome
 }
 
-/// Returns the directory of one start. Beside it are those of earlier starts.
+/// Returns the directory of one run. The directories of earlier runs are its siblings.
 pub fn directory(run_dir: &Path, trigger: &TaskTrigger) -> PathBuf {
     match trigger {
         TaskTrigger::Task(permit, _) => run_dir.join(TASKS_DIR).join(permit.to_string()),
@@ -155,7 +155,8 @@ fn start_request(launcher: &Launcher, task: &TaskLaunch) -> StartParams {
     }
 }
 
-/// Deletes the directories of the starts before that in `dir`, as far as nothing is left of them. Records the start of a job, in this `unit`.
+/// Deletes the directories of earlier runs that have no leftovers. For a job, also records that it
+/// starts in `unit`.
 pub fn prepare_run(dir: &Path, task: &TaskLaunch, unit: Option<&str>) -> Result<(), String> {
     for earlier in leftovers::entries(dir.parent().unwrap_or(dir))
         .filter(|path| path.is_dir() && !leftovers::is_active(path))
@@ -180,7 +181,7 @@ fn outcome(exited: &ExitReport, secrets: &SecretRedactor) -> TaskOutcome {
     }
 }
 
-/// Describes a task of which nothing is left.
+/// Returns the reason that is reported for a task of which no trace is left.
 pub(crate) fn lost_reason() -> String {
     "the server or its daemon went down in the meantime".to_owned()
 }

@@ -1,7 +1,8 @@
-//! Trusted proxies: the addresses from which a service may believe `X-Forwarded-Proto` and `X-Forwarded-For`.
+//! Trusted proxies: the addresses from which a service may accept `X-Forwarded-Proto` and
+//! `X-Forwarded-For`.
 //!
-//! gunicorn and uvicorn believe only loopback by default. Behind a balancer on another server, Django would then take its site for
-//! `http://`, and refuse each form.
+//! gunicorn and uvicorn trust only loopback by default. Behind a balancer on another server, Django
+//! would then assume that its site uses `http://`, and reject every form.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
@@ -21,16 +22,17 @@ use baton_files::image::ImageSettings;
 use baton_host::store::write_atomically;
 use baton_rollout::cluster::trusted_proxies::TRUSTED_PROXIES_VAR;
 
-/// Name of the file with the value for the last start of an instance.
+/// File that holds the variable's value at the last start of an instance.
 const FILE: &str = "trusted-proxies";
 
-/// Time limit for resolving a name, which holds up the supervision of the service.
+/// Short, because a DNS lookup delays the supervision of the service.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Addresses of one name that are trusted.
+/// Limit on the trusted addresses per host name.
 const RESOLVED_MAX: usize = 8;
 
-/// Returns the addresses of a balancer. A name that does not resolve now shows as a changed setting once it does.
+/// Returns the addresses of a balancer. A name that does not resolve is skipped, and shows up as a
+/// changed setting once it resolves.
 async fn resolve(hosts: &[String]) -> Vec<IpAddr> {
     let lookups = hosts.iter().map(|host| timeout(LOOKUP_TIMEOUT, lookup_host((host.as_str(), 0))));
     let found = join_all(Vec::from_iter(lookups)).await.into_iter().flatten().flatten();
@@ -40,10 +42,11 @@ async fn resolve(hosts: &[String]) -> Vec<IpAddr> {
     addresses.filter(|address| !address.is_unspecified()).collect()
 }
 
-/// Returns the value for loopback and these addresses.
+/// Returns the variable's value: loopback and `addresses`.
 fn format_addresses(addresses: impl IntoIterator<Item = IpAddr>) -> String {
     let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-    // A service that listens on [::] sees the second form, and compares texts.
+    // A service that listens on `[::]` sees IPv4-mapped addresses, and compares addresses as
+    // strings.
     let forms = |address| match address {
         IpAddr::V4(plain) => vec![address, plain.to_ipv6_mapped().into()],
         IpAddr::V6(_) => vec![address],
@@ -57,7 +60,8 @@ fn recorded(dir: &Path) -> Option<String> {
 }
 
 impl Launcher {
-    /// Returns whether baton sets the variable. It does for the processes that it defines, unless a person has given a value.
+    /// baton sets the variable for the processes whose units or shims it defines, unless an admin
+    /// has set a value.
     fn sets_proxies_variable(&self, launch: &Launch) -> bool {
         let is_in_image = || {
             launch.container.is_some()
@@ -84,7 +88,7 @@ impl Launcher {
         }
         let mut addresses = self.balancer_addresses().await.concat();
         if let Some(container) = launch.isolated_container() {
-            // Some modes, such as slirp4netns, are no network that the engine could describe.
+            // Some network modes, such as slirp4netns, have no network that the engine can inspect.
             match gateways(&container.config).await {
                 Ok(found) => addresses.extend(found),
                 Err(error) => {
@@ -109,12 +113,13 @@ impl Launcher {
             .map(|value| (TRUSTED_PROXIES_VAR.to_owned(), value))
     }
 
-    /// Returns whether the running service knows no address of some balancer. A further address, as from keepalived, needs no restart.
+    /// Returns whether the running service trusts none of the addresses of some balancer. An
+    /// additional address, for example from keepalived, needs no restart.
     pub(crate) async fn has_untrusted_balancer(&self, dir: &Path, launch: &Launch) -> bool {
         if !self.sets_proxies_variable(launch) {
             return false;
         }
-        // An older baton has set no variable, which means loopback.
+        // Older versions of baton set no variable, which means loopback.
         let trusted = recorded(dir).unwrap_or_else(|| format_addresses([]));
         let is_trusted =
             |address: &IpAddr| trusted.split(',').any(|text| text.parse() == Ok(*address));

@@ -1,4 +1,5 @@
-//! Mark of a `baton unadopt` that has begun. The command holds a lock on it, so the daemon can tell whether it still runs.
+//! Marker file for a `baton unadopt` that has started. The command holds a lock on the file, so the
+//! daemon can detect whether it is still running.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -7,17 +8,17 @@ use std::path::{Path, PathBuf};
 use super::adopted::AdoptionRecord;
 use baton_files::access::FileAccess;
 
-/// Name of the mark, in the directory with the state of the service.
+/// Name of the marker in the service's state directory.
 const FILE: &str = "leaving";
 
-/// Mark that this process holds. It stays on the disk until [`Self::remove`].
+/// Marker that this process has locked. It stays on disk until [`Self::remove`].
 pub struct UnadoptMarker {
     path: PathBuf,
     _lock: File,
 }
 
 impl UnadoptMarker {
-    /// Sets the mark, or takes over that of an interrupted command.
+    /// Creates the marker, or takes over the marker of an interrupted command.
     pub fn acquire(state_dir: &Path) -> io::Result<Self> {
         FileAccess::Private.ensure_directory(state_dir)?;
         let path = state_dir.join(FILE);
@@ -27,17 +28,16 @@ impl UnadoptMarker {
         Ok(Self { path, _lock: file })
     }
 
-    /// Removes the mark.
     pub fn remove(self) -> io::Result<()> {
         fs::remove_file(self.path)
     }
 
-    /// Whether the directory of a service has the mark.
     pub fn exists(state_dir: &Path) -> bool {
         state_dir.join(FILE).exists()
     }
 
-    /// Returns whether a command has begun, and has ended before its work was done. An older baton sets no mark.
+    /// Returns whether an unadopt has started and exited before it was done. Older versions of
+    /// baton create no marker.
     pub(crate) fn is_interrupted(state_dir: &Path) -> bool {
         match File::open(state_dir.join(FILE)) {
             Ok(mark) => !matches!(mark.try_lock_shared(), Err(TryLockError::WouldBlock)),

@@ -1,4 +1,5 @@
-//! Data of a group's users on this server: its way into the volumes of a container, and the places that hold some.
+//! User data of a group on this server, such as uploads and databases: moves it into container
+//! volumes, and lists where it is stored.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +16,8 @@ use baton_api::text::list_paths;
 use baton_host::config::{Config, ContainerConfig, GroupConfig};
 
 impl Launcher {
-    /// Makes the volumes of a release, if it is an image. Returns the paths whose volumes must not be used yet.
+    /// Creates the volumes of a release, if it is an image. Returns the paths whose volumes must
+    /// not be used yet.
     pub(crate) async fn provision_volumes(
         &self,
         launch: &Launch,
@@ -41,9 +43,11 @@ impl Launcher {
         Ok(provided.waiting)
     }
 
-    /// Returns the refusal of a task whose data is still in the running container, at the paths that are `waiting`.
+    /// Returns the error for a task whose data, at the `waiting` paths, is still inside the running
+    /// container.
     pub(crate) fn task_blocked_message(&self, waiting: &[PathBuf]) -> String {
-        // A restart keeps only the volumes of the release in service, and would delete the other paths.
+        // A restart keeps only the volumes of the release in service, and would delete the other
+        // paths.
         let current = self
             .store
             .current(self.group.as_str())
@@ -63,7 +67,7 @@ impl Launcher {
         )
     }
 
-    /// Notes the changes of a release that `persist` keeps from the service.
+    /// Adds a warning if `persist` hides files that this release has changed.
     async fn warn_of_hidden_changes(&self, launch: &Launch) {
         if self.config.unit.persist.is_empty() {
             return;
@@ -95,7 +99,8 @@ impl Launcher {
         }
     }
 
-    /// Notes what the volumes or `persist` will keep from the service. Must be called before the group's link points at the release.
+    /// Adds warnings about files that the volumes or `persist` will hide or lose. Must be called
+    /// before the group's link points at the release.
     pub(crate) async fn warn_of_data_risks(&self, launch: &Launch) {
         let Some(container) = launch.container.clone() else {
             return self.warn_of_hidden_changes(launch).await;
@@ -129,7 +134,7 @@ impl Launcher {
     }
 }
 
-/// Describes each place of this server that holds data of users.
+/// Describes each location on this server that holds user data.
 pub async fn locations(config: &Config) -> Vec<String> {
     let mut found = Vec::new();
     for (group, settings) in &config.groups {
@@ -163,7 +168,8 @@ pub async fn group_locations(group: &GroupName, settings: &GroupConfig) -> Vec<S
     found
 }
 
-/// Returns the data in the home of a group's service, and the copies of its containers' databases. Blocks.
+/// Returns the data in the service's home directory, and the rescued copies of its containers'
+/// databases. Blocks.
 pub(crate) fn outside_persist(group: &GroupName, config: &GroupConfig) -> Vec<PathBuf> {
     let rescued = Some(rescue::directory(group)).filter(|directory| holds_data(directory));
     home::data_paths(group, config).into_iter().chain(rescued).collect()
@@ -184,7 +190,8 @@ async fn in_containers(config: &GroupConfig) -> Vec<String> {
     })
 }
 
-/// Returns whether a volume that baton has made for a group holds files. An engine that does not answer may have some.
+/// Returns whether a volume that baton has created for a group holds files. Returns `true` if the
+/// engine does not respond.
 pub async fn volumes_have_data(group: &GroupName, config: &GroupConfig) -> bool {
     let Some(container) = &config.container else { return false };
     let listed =

@@ -1,7 +1,10 @@
-//! Carries out an order that limits the workers of a group. It only stops workers: the instance in use starts those that may run.
+//! Stops the workers of a group that must not run here: all of them during maintenance, and those
+//! with `once` unless this server holds the singleton lease. The active instance starts the workers
+//! that may run.
 //!
-//! systemd starts units without baton, so two files say what it may start. The one for `once` lies in `/run`, and a boot deletes it. The one
-//! for a maintenance stays. The units are found by their names, because the configuration may no longer have the group.
+//! systemd can start units without baton, so two marker files control what it may start. The marker
+//! for `once` is in `/run`, so a boot deletes it. The maintenance marker survives a boot. Units are
+//! found by name, because the group may already be gone from the configuration.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,17 +29,18 @@ use baton_host::store::write_atomically_with;
 /// Directory with a file for each group whose workers with `once` may run here.
 const LEASE_DIR: &str = "/run/baton-once";
 
-/// Names of the files in a group's state that exist while its workers are halted, and while its site of files is closed.
+/// Marker files in a group's state directory. The first exists while the workers are halted, the
+/// second while the site is closed.
 const MAINTENANCE_FILE: &str = "maintenance";
 const SITE_CLOSED_FILE: &str = "site-closed";
 
-/// Name of the drop-in file that keeps systemd from starting a worker then.
+/// Drop-in file that keeps systemd from starting a worker during maintenance.
 const DROP_IN: &str = "baton-maintenance.conf";
 
-/// Pause between two looks at workers that finish their jobs.
+/// How often to check on workers that are finishing their jobs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns the end of the unit of a worker with `once`.
+/// Returns the lines that are appended to the unit of a worker with `once`.
 pub(crate) fn once_lines(group: &GroupName) -> String {
     format!("\n[Unit]\nConditionPathExists={LEASE_DIR}/{group}\n")
 }
@@ -46,12 +50,12 @@ pub(crate) fn is_halted(dir: &Path) -> bool {
     dir.join(MAINTENANCE_FILE).exists()
 }
 
-/// Returns whether its site of files is to show the page of the maintenance.
+/// Returns whether the group's nginx site must serve the maintenance page.
 pub(crate) fn is_site_closed(dir: &Path) -> bool {
     dir.join(SITE_CLOSED_FILE).exists()
 }
 
-/// Orders for one group. Clones share them.
+/// Desired and applied worker limits of one group. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct SharedWorkerLimits {
     desired: watch::Sender<WorkerLimits>,
@@ -67,13 +71,13 @@ impl SharedWorkerLimits {
         *self.desired.borrow() == order
     }
 
-    /// Returns the order in force. Whoever starts a worker holds it meanwhile.
+    /// Locks the applied limits. Hold the lock while starting a worker.
     pub(crate) async fn lock(&self) -> MutexGuard<'_, WorkerLimits> {
         self.applied.lock().await
     }
 }
 
-/// Work on one order.
+/// Applies one [`WorkerLimits`].
 pub(crate) struct WorkerLimiter {
     pub(crate) group: GroupName,
     pub(crate) order: WorkerLimits,
@@ -85,7 +89,8 @@ pub(crate) struct WorkerLimiter {
 }
 
 impl WorkerLimiter {
-    /// Returns once no forbidden worker runs; `None` if another order has come first.
+    /// Returns once no forbidden worker is running, or `None` if newer limits have superseded
+    /// these.
     pub(crate) async fn apply(&self) -> Option<()> {
         let mut retry = Retry::new(&self.group, "stopping workers");
         let mut systemd = systemd::runs_this_process().then(Systemd::default);
@@ -115,7 +120,8 @@ impl WorkerLimiter {
         }
     }
 
-    /// Writes the files, and orders the stops. Returns whether each forbidden unit has ended.
+    /// Writes the marker files, and requests the stops. Returns whether all forbidden units have
+    /// stopped.
     async fn step(
         &self,
         systemd: Option<&mut Systemd>,
@@ -140,7 +146,7 @@ impl WorkerLimiter {
             self.order.allows_once().then_some(""),
         )?;
 
-        // A name that ends with a dash stands for all units that begin with it.
+        // A drop-in directory whose name ends with a dash applies to all units with that prefix.
         let prefix = generated_unit_name(&self.group).replace(".service", ":worker-");
         let text = format!(
             "# Written by baton for a maintenance.\n[Unit]\nConditionPathExists=!{}\n",
@@ -167,7 +173,7 @@ impl WorkerLimiter {
                     .is_ok_and(|text| text.contains(&once_lines(&self.group)))
             };
             if halts || (!self.order.allows_once() && is_once()) {
-                // The order matters: a job that is over has set the state.
+                // Check the job first: once a job is done, it has already set the unit's state.
                 let has_job = systemd.has_job(&unit).await?;
                 if has_job
                     || !matches!(
@@ -184,7 +190,6 @@ impl WorkerLimiter {
     }
 }
 
-/// Gives a file this text, or deletes it.
 fn write_or_remove(
     access: FileAccess,
     file: &Path,

@@ -1,4 +1,5 @@
-//! Paths of `writable` on this server: where they lie, and how a unit gets them. `directory::writable` makes them.
+//! Locates the backing storage for the paths of `writable`, and mounts it into a unit.
+//! `directory::writable` creates it.
 
 use std::path::PathBuf;
 
@@ -9,7 +10,7 @@ use baton_host::config::UnitOrigin;
 use baton_host::user::Owner;
 
 impl Launcher {
-    /// Returns the paths that need a place. One inside a path of `persist` is writable already.
+    /// Returns the paths that need backing storage. A path inside `persist` is already writable.
     pub(super) fn writable_paths(&self, launch: &Launch) -> Vec<PathBuf> {
         let paths = launch.spec.writable.iter().map(|it| PathBuf::from(it.as_str()));
         paths
@@ -24,7 +25,7 @@ impl Launcher {
         }
     }
 
-    /// Refuses paths that the settings of this server cannot give a release.
+    /// Rejects `writable` paths that this server's settings cannot support.
     pub(super) fn check_writable(&self, launch: &Launch) -> Result<(), String> {
         let (paths, unit) = (self.writable_paths(launch), &self.config.unit);
         let kept = unit.persist.iter().find(|kept| paths.iter().any(|path| kept.starts_with(path)));
@@ -50,7 +51,7 @@ impl Launcher {
         Err(format!("`writable` in baton.toml {problem}"))
     }
 
-    /// Makes the places that a release lacks, for `user`. Blocks.
+    /// Creates the missing backing storage of a release, owned by `user`. Blocks.
     pub(crate) fn provision_writable(
         &self,
         launch: &Launch,
@@ -66,7 +67,8 @@ impl Launcher {
                 self.directory().create_views_dir()?;
             }
             let owner = user.filter(|it| !it.is_empty()).map(Owner::from_name).transpose()?;
-            // The web server, which may have another user than PHP, reads the places of a release of files.
+            // For a release of files, the web server reads these paths too, and it may run as
+            // another user than PHP.
             let directory = self.directory().permissions().filter(|_| !launch.kind.has_process());
             writable::create_backing_dirs(
                 &home,
@@ -79,7 +81,7 @@ impl Launcher {
         provide().map_err(|error| format!("{}: {error}", self.config.unit.directory.display()))
     }
 
-    /// Returns the lines of a unit that mount the places into the release.
+    /// Returns the unit lines that mount the backing storage into the release.
     pub(crate) fn writable_mounts(&self, launch: &Launch) -> String {
         let (home, directory) = (self.writable_home(launch), &self.config.unit.directory);
         let line = |path: &PathBuf| {

@@ -1,5 +1,7 @@
-//! Archives from outside, such as the assets of a GitHub release. They are often unpacked as root, so their list of files is checked
-//! first. Links that lead out of the directory are refused later, when it becomes a release.
+//! Unpacks untrusted archives, such as the assets of a GitHub release.
+//!
+//! baton often unpacks them as root, so it checks all entries before it writes any. Links that
+//! point outside the directory are rejected later, when the directory is packed as a release.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _};
@@ -11,28 +13,27 @@ use baton_api::view::format_bytes;
 use baton_files::access::{self, FileAccess};
 use tar::EntryType;
 
-/// Largest size of the unpacked files. GitHub takes assets of up to 2 GiB, and programs seldom shrink to less than an eighth. An
-/// archive with more was most likely made to fill the disk.
+/// Limit on the total unpacked size. GitHub accepts assets of up to 2 GiB, and binaries rarely
+/// compress to less than an eighth. A larger archive was most likely made to fill the disk.
 const UNPACKED_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
 
-/// Largest number of entries, as in a release.
+/// Same limit as for the entries of a release.
 const ENTRIES_MAX: usize = 1_000_000;
 
 /// Largest size of a tar archive: its files, and up to 4 KiB of headers for each.
 const TAR_BYTES_MAX: u64 = UNPACKED_BYTES_MAX + 4096 * ENTRIES_MAX as u64;
 
-/// First bytes of a compressed file, and the program that reads it. The name of a file need not tell: `docker save | gzip >image.tar`.
+/// Magic bytes of each compression format, with its decompressor. The file name is no reliable
+/// guide: `docker save | gzip >image.tar`.
 const COMPRESSIONS: [(&[u8], &str); 4] =
     [(b"\x1f\x8b", "gzip"), (b"\xfd7zXZ", "xz"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"BZh", "bzip2")];
 
-/// Largest part of the messages of a program that is shown, in bytes.
+/// Limit on how much of a tool's error output is shown.
 const MESSAGE_BYTES_MAX: u64 = 2_000;
 
-/// Format of an archive.
 pub struct ArchiveFormat {
-    /// End of the file's name.
     extension: &'static str,
-    /// Program that the format needs, and its Debian package.
+    /// Executable that reads this format, and its Debian package.
     required_tool: Option<(&'static str, &'static str)>,
 }
 
@@ -53,11 +54,12 @@ static FORMATS: [ArchiveFormat; 6] = [
     format(".zip", BSDTAR, "libarchive-tools"),
 ];
 
-/// Program that turns a zip archive into a tar archive, so that all formats pass the same checks.
+/// Converts zip to tar, so that all formats pass the same checks.
 const BSDTAR: &str = "bsdtar";
 
 impl ArchiveFormat {
-    /// Returns the format that a file's name tells, if its program is installed.
+    /// Detects the format from the file extension. Fails if the tool for that format is not
+    /// installed.
     pub fn from_file_name(name: &str) -> Result<&'static Self, CommandError> {
         let Some(format) = FORMATS.iter().find(|format| name.ends_with(format.extension)) else {
             let extensions: Vec<_> = FORMATS.iter().map(|format| format.extension).collect();
@@ -73,7 +75,7 @@ impl ArchiveFormat {
     }
 }
 
-/// Archive whose list of files is checked.
+/// Archive whose entries have been checked, so that it may be unpacked.
 pub struct CheckedArchive {
     /// The archive itself, or a tar archive with the same files.
     tar: PathBuf,
@@ -82,7 +84,7 @@ pub struct CheckedArchive {
 }
 
 impl CheckedArchive {
-    /// Checks the list of files. A zip archive is first written to a tar archive beside it.
+    /// Checks all entries. A zip archive is first converted to a tar archive in the same directory.
     pub fn open(path: &Path, format: &ArchiveFormat) -> Result<Self, CommandError> {
         let tar = match format.required_tool {
             Some((BSDTAR, _)) => zip_to_tar(path)?,
@@ -92,7 +94,6 @@ impl CheckedArchive {
         Ok(Self { tar, size_bytes })
     }
 
-    /// Writes the files into an empty directory.
     pub fn unpack(&self, into: &Path) -> Result<(), CommandError> {
         read_decompressed(&self.tar, |input| {
             // The owner, special mode bits and times of the archive mean nothing here.
@@ -104,7 +105,7 @@ impl CheckedArchive {
     }
 }
 
-/// Gives the bytes of a tar archive to a function, without their compression.
+/// Calls `with` on the decompressed bytes of a tar archive.
 fn read_decompressed<T>(
     path: &Path,
     with: impl FnOnce(&mut dyn Read) -> Result<T, CommandError>,
@@ -118,7 +119,7 @@ fn read_decompressed<T>(
     let (mut child, messages) = spawn_tool(Command::new(program).args(["-d", "-c"]).stdin(file))?;
     let output = child.stdout.take().ok_or_else(|| CommandError::error("a pipe is missing"))?;
     let mut output = BufReader::new(output).take(TAR_BYTES_MAX);
-    // The program compares its checksum only at the end.
+    // Read to the end, because only then does the decompressor verify its checksum.
     let result = with(&mut output).and_then(|value| {
         io::copy(&mut output, &mut io::sink()).map(|_| value).map_err(unreadable)
     });
@@ -137,7 +138,7 @@ fn zip_to_tar(zip: &Path) -> Result<PathBuf, CommandError> {
     let (mut child, messages) = spawn_tool(command.stdin(Stdio::null()))?;
     let written =
         FileAccess::Private.create_file(&to).and_then(|mut file| match child.stdout.take() {
-            // The sizes that a zip archive states may be wrong, so the real one is limited.
+            // A zip archive may state wrong sizes, so limit the bytes that are actually written.
             Some(output) => io::copy(&mut output.take(UNPACKED_BYTES_MAX), &mut file),
             None => Ok(0),
         });
@@ -150,7 +151,7 @@ fn zip_to_tar(zip: &Path) -> Result<PathBuf, CommandError> {
     exit_result.map(|()| to)
 }
 
-/// Checks the list of files. Returns their size.
+/// Checks all entries, and returns their total size.
 fn check_entries(input: impl Read) -> Result<u64, CommandError> {
     let (mut archive, mut size) = (tar::Archive::new(input), 0_u64);
     for (count, entry) in archive.entries().map_err(unreadable)?.enumerate() {
@@ -170,11 +171,11 @@ fn check_entries(input: impl Read) -> Result<u64, CommandError> {
     Ok(size)
 }
 
-/// Says why an entry is not to be unpacked.
+/// Returns why an entry must not be unpacked, or `None` if it is acceptable.
 fn rejection_reason(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<&'static str>> {
     use EntryType::{Continuous, Directory, GNUSparse, Link, Regular, Symlink};
     let kind = entry.header().entry_type();
-    // `git archive` begins with such a comment.
+    // `git archive` writes a comment in a global pax header.
     if kind.is_pax_global_extensions() {
         return Ok(None);
     }
@@ -185,7 +186,7 @@ fn rejection_reason(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<
     let mut extensions = entry.pax_extensions()?.into_iter().flatten().flatten();
     Ok(match kind {
         _ if leads_out => Some("leads out of the directory"),
-        // The library would take the map of the holes for the content.
+        // The `tar` crate would unpack the sparse map as if it were the file's content.
         _ if extensions.any(|extension| extension.key_bytes().starts_with(b"GNU.sparse.")) => Some(
             "is a sparse file in the format pax. Make the archive with --format=gnu, or without --sparse",
         ),
@@ -197,7 +198,7 @@ fn rejection_reason(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<
 fn unreadable(error: io::Error) -> CommandError {
     let cause = std::error::Error::source(&error).map(|it| format!(": {it}")).unwrap_or_default();
     let reason = format!("{error}{cause}").replace(char::is_control, "?");
-    // The library has no kind of error for these.
+    // The `tar` crate has no error kind for a truncated archive.
     let is_truncated = reason.contains("EOF") || reason.contains("entire block");
     let hint = if is_truncated { ". The file ends too early, or is no tar archive" } else { "" };
     CommandError::refused(format!("the archive cannot be unpacked: {reason}{hint}"))
@@ -211,7 +212,8 @@ fn too_large() -> String {
     format!("its files have more than {}", format_bytes(UNPACKED_BYTES_MAX))
 }
 
-/// Starts a program whose messages go to a file: an archive can cause more than a pipe holds.
+/// Spawns a tool with its stderr in a file, because a bad archive can cause more messages than a
+/// pipe holds.
 fn spawn_tool(command: &mut Command) -> Result<(Child, File), CommandError> {
     let messages = access::unnamed_file().map_err(CommandError::error)?;
     let copy = messages.try_clone().map_err(CommandError::error)?;
@@ -222,7 +224,7 @@ fn spawn_tool(command: &mut Command) -> Result<(Child, File), CommandError> {
         .map_err(|error| CommandError::error(format!("{name}: {error}")))
 }
 
-/// Waits for the end of a program. Its first messages are the error.
+/// Waits for a tool to exit. If it fails, the error contains the start of its stderr.
 fn wait_for_tool(mut child: Child, mut messages: File) -> Result<(), CommandError> {
     if child.wait().map_err(CommandError::error)?.success() {
         return Ok(());
@@ -240,7 +242,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the header of an entry, with a name that the library would refuse to write.
+    /// Builds a raw header, so that it can have a name that the `tar` crate refuses to write.
     fn entry(kind: EntryType, name: &str, size: u64) -> Vec<u8> {
         let mut header = tar::Header::new_gnu();
         header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());

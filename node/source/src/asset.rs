@@ -1,4 +1,4 @@
-//! Assets of GitHub releases as the source of releases.
+//! Downloads, verifies and unpacks an asset: an archive that is attached to a GitHub release.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,38 +15,39 @@ use baton_api::view::format_bytes;
 use baton_files::access::FileAccess;
 use baton_files::runnable::SERVICE_FILE;
 
-/// Asset of a GitHub release, if one is named.
+/// Options that select an asset of a GitHub release, and give access to it.
 #[derive(Clone, Debug, Default)]
 pub struct AssetOptions {
     /// Name of the archive, in which `*` stands for any characters.
     pub asset: Option<String>,
-    /// SHA-256 of the asset, instead of the one that GitHub states.
+    /// Expected SHA-256 of the asset. Overrides the one that GitHub reports.
     pub sha256: Option<Checksum>,
-    /// File with a GitHub token, for an asset of a private repository. The token needs the right "Contents: read".
+    /// File with a GitHub token, for a private repository. The token needs the permission
+    /// "Contents: read".
     pub token_file: Option<PathBuf>,
-    /// Address of GitHub's API, if that is not the one of github.com.
+    /// Base URL of the API; `None` for github.com.
     pub api: Option<String>,
 }
 
 impl AssetOptions {
-    /// Adds the token from the file to a repository.
+    /// Attaches the token from `token_file` to the repository.
     pub fn authorize(&self, repository: Repository) -> Result<Repository, CommandError> {
         repository.with_token(self.token_file.as_deref())
     }
 
-    /// Returns the client for the API of a repository.
     pub fn github(&self, repository: &Repository) -> Result<GithubClient, CommandError> {
         GithubClient::new(repository, self.api.as_deref().unwrap_or(github::DEFAULT_API_URL))
     }
 
-    /// Refuses an asset of anything but a repository.
+    /// Fails if an asset is named. For sources that are not repositories, and so have no assets.
     pub fn ensure_no_asset(&self, source: &str) -> Result<(), CommandError> {
         let text =
             || format!("{source} has no assets; name a release: github:OWNER/REPOSITORY@TAG");
         self.asset.as_ref().map_or(Ok(()), |_| Err(CommandError::refused(text())))
     }
 
-    /// Downloads the asset `name` of a release, and unpacks it below an empty directory. Returns the path of its files.
+    /// Downloads the asset `name` of a release, and unpacks it below an empty directory. Returns
+    /// the path of its files.
     pub fn fetch(
         &self,
         context: &ClientContext,
@@ -99,7 +100,6 @@ fn download(
     Ok(github.download_asset(asset, to, &mut progress)?)
 }
 
-/// Refuses a file with another checksum.
 fn verify_checksum(file: &Path, name: &str, expected: Checksum) -> Result<(), CommandError> {
     let actual = Checksum::of_file(file).map_err(CommandError::error)?;
     let text =
@@ -107,7 +107,7 @@ fn verify_checksum(file: &Path, name: &str, expected: Checksum) -> Result<(), Co
     (actual == expected).then_some(()).ok_or_else(|| CommandError::refused(text()))
 }
 
-/// Unpacks an archive beside it, and returns the directory that is to be released.
+/// Unpacks an archive into a sibling directory, and returns the directory to release.
 fn unpack(archive: &Path, format: &ArchiveFormat) -> Result<PathBuf, CommandError> {
     let files = archive.with_file_name("files");
     FileAccess::Public.create_new_directory(&files).map_err(CommandError::error)?;
@@ -117,7 +117,6 @@ fn unpack(archive: &Path, format: &ArchiveFormat) -> Result<PathBuf, CommandErro
     release_root(files).map_err(CommandError::error)
 }
 
-/// Refuses files for which the disk has no room.
 fn check_disk_space(needed: u64) -> Result<(), CommandError> {
     let disk = rustix::fs::statvfs(CHECKOUTS_DIR).map_err(CommandError::error)?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -130,12 +129,13 @@ fn check_disk_space(needed: u64) -> Result<(), CommandError> {
     )))
 }
 
-/// Returns the only directory in `files` if `baton.toml` is there, and else `files` itself.
+/// Returns the single subdirectory of `files` if that is the only entry and contains `baton.toml`.
+/// Otherwise returns `files`.
 fn release_root(files: PathBuf) -> io::Result<PathBuf> {
     let mut entries = std::fs::read_dir(&files)?;
     let (first, second) = (entries.next().transpose()?, entries.next());
     let only = first.filter(|_| second.is_none());
-    // A link could lead anywhere, and is no directory here.
+    // A symlink could point anywhere, so it does not count as a directory.
     let top = only.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
     let top = top.map(|entry| entry.path());
     let top = top.filter(|path| path.join(SERVICE_FILE).symlink_metadata().is_ok());

@@ -1,6 +1,7 @@
-//! Temporary directories for sources, which only their owner can enter.
+//! Temporary directories for checkouts and downloads. Only their owner can enter them.
 //!
-//! A command holds a lock on its directory. So one without a lock was left by a command that was killed, or by a power cut.
+//! A running command holds a lock on its directory. An unlocked directory was therefore left behind
+//! by a killed command or a power cut, and can be deleted.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
@@ -12,18 +13,17 @@ use tempfile::TempDir;
 use baton_api::exit::CommandError;
 use baton_files::access::{self, FileAccess};
 
-/// Place of the directories.
 pub const CHECKOUTS_DIR: &str = "/var/tmp";
 
 const PREFIX: &str = "baton-checkout-";
 
-/// Time for which a directory stays without a lock, because its command may be about to take that.
+/// A new directory is kept this long without a lock, because its command may be about to lock it.
 const LOCK_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// The same for a directory of version 0.4.0 or older, whose commands take no lock.
+/// Grace period for a directory of baton 0.4.0 or older, whose commands take no lock.
 const LEGACY_GRACE_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
-/// Directory that vanishes when it is dropped.
+/// Locked temporary directory that is deleted on drop.
 #[derive(Debug)]
 pub struct CheckoutDir {
     directory: TempDir,
@@ -31,13 +31,12 @@ pub struct CheckoutDir {
 }
 
 impl CheckoutDir {
-    /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
 }
 
-/// Makes a directory, and deletes those that earlier commands have left.
+/// Creates a locked directory, after deleting those that earlier commands have abandoned.
 pub fn temporary_directory() -> Result<CheckoutDir, CommandError> {
     delete_abandoned();
     let made = access::temporary_directory(CHECKOUTS_DIR, PREFIX).and_then(|directory| {
@@ -47,11 +46,11 @@ pub fn temporary_directory() -> Result<CheckoutDir, CommandError> {
     made.map_err(|error| CommandError::refused(format!("{CHECKOUTS_DIR}: {error}")))
 }
 
-/// Deletes the directories of this user that no command has any more. Blocks.
+/// Deletes this user's directories that no running command uses. Blocks.
 pub fn delete_abandoned() {
     for entry in fs::read_dir(CHECKOUTS_DIR).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(PREFIX) && is_abandoned(&entry.path()) {
-            // Another command may do the same.
+            // Another command may be deleting it at the same time.
             let _ = baton_files::remove::tree(entry.path());
         }
     }

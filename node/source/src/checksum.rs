@@ -1,4 +1,4 @@
-//! SHA-256 of files, as GitHub and `sha256sum` state it.
+//! SHA-256 checksums of files, in the notations of GitHub and `sha256sum`.
 
 use std::fmt;
 use std::fs::File;
@@ -9,7 +9,6 @@ use std::str::FromStr;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use sha2::{Digest as _, Sha256};
 
-/// Number of bytes that are read at once.
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// SHA-256 of a file.
@@ -17,7 +16,6 @@ const BUFFER_BYTES: usize = 64 * 1024;
 pub struct Checksum([u8; 32]);
 
 impl Checksum {
-    /// Returns the checksum of a file.
     pub fn of_file(path: &Path) -> io::Result<Self> {
         let (mut file, mut hasher) = (File::open(path)?, Sha256::new());
         let mut buffer = vec![0; BUFFER_BYTES];

@@ -1,14 +1,17 @@
-//! Commit of a CI job, as its variables name it. Many jobs that deploy have no git, no checkout, or that of another user.
+//! Reads the commit of a CI job from its environment variables.
+//!
+//! Asking git is not enough: many deployment jobs have no git, no checkout, or a checkout that
+//! belongs to another user.
 
 use baton_release::origin::Origin;
 
 use super::git::without_credentials;
 use baton_api::context::user_name;
 
-/// Variables with the commit in GitHub Actions, GitLab, CircleCI and Jenkins.
+/// Set by GitHub Actions, GitLab, CircleCI and Jenkins, in this order.
 const COMMIT_VARIABLES: [&str; 4] = ["GITHUB_SHA", "CI_COMMIT_SHA", "CIRCLE_SHA1", "GIT_COMMIT"];
 
-/// Variables with the address of the repository.
+/// Variables that hold the repository's URL.
 const REPOSITORY_VARIABLES: [&str; 3] = ["CI_PROJECT_URL", "CIRCLE_REPOSITORY_URL", "GIT_URL"];
 
 /// Returns the commit that this job builds; `None` outside of a CI system.
@@ -21,7 +24,8 @@ pub fn origin() -> Option<Origin> {
     let on_github =
         || Some(format!("{}/{}", variable("GITHUB_SERVER_URL")?, variable("GITHUB_REPOSITORY")?));
     let repository = REPOSITORY_VARIABLES.into_iter().find_map(variable).or_else(on_github);
-    // Only GitLab names the author, as `Name <address>`. The others name the person who has started the job.
+    // Only GitLab provides the author, as `Name <address>`. The other systems provide the user who
+    // started the job.
     let author =
         variable("CI_COMMIT_AUTHOR").and_then(|it| Some(it.split_once(" <")?.0.to_owned()));
     Some(Origin {

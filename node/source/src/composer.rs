@@ -1,4 +1,4 @@
-//! Version and extensions of PHP that a `composer.json` requires.
+//! Reads the PHP version and extensions that a `composer.json` requires.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,11 +9,11 @@ use serde_json::Value;
 
 use crate::project::{Project, satisfies_range};
 
-/// Extensions that come with each PHP of Debian.
+/// Extensions that every PHP installation on Debian includes.
 const BUILT_IN_EXTENSIONS: &str = "calendar core ctype date exif ffi fileinfo filter ftp gettext hash iconv json libxml openssl pcntl pcre pdo phar posix \
     random readline reflection session shmop sockets sodium spl standard sysvmsg sysvsem sysvshm tokenizer zlib zend-opcache opcache";
 
-/// Debian's packages that have extensions with other names than their own.
+/// Debian packages, each with the extensions that it provides under a different name.
 const PACKAGES: [(&str, &str); 4] = [
     ("xml", "dom simplexml xmlreader xmlwriter xsl"),
     ("mysql", "mysqli mysqlnd pdo_mysql"),
@@ -21,17 +21,16 @@ const PACKAGES: [(&str, &str); 4] = [
     ("sqlite3", "pdo_sqlite"),
 ];
 
-/// Needs of a project.
 #[derive(Debug, Default)]
 pub struct PhpRequirements {
-    /// Range of the versions of PHP.
+    /// Version constraint for PHP, in Composer's syntax.
     pub php: Option<String>,
-    /// Debian's packages with the extensions.
+    /// Debian packages that provide the required extensions.
     pub packages: BTreeSet<String>,
 }
 
 impl PhpRequirements {
-    /// Reads the needs of the project in a directory. They are empty if it has no such file.
+    /// Reads `composer.json` in `directory`. Without that file, there are no requirements.
     pub fn read(directory: &Path) -> Self {
         let file = Project::standalone(directory).read_structured("composer.json");
         let required = file.get("require").and_then(Value::as_object).into_iter().flatten();

@@ -1,5 +1,8 @@
-//! Files that a working copy often has, and that do not belong into a release: pointers of Git LFS, and secrets in `.env`.
-//! Also the paths that `exclude` leaves out.
+//! Scans a directory for files that do not belong in a release: Git LFS pointers, and `.env` files
+//! with secrets. Also lists the paths that `exclude` leaves out.
+//!
+//! A pointer is the small text file that git checks out in place of a large file when Git LFS has
+//! not fetched it.
 
 use std::fs;
 use std::io::Read as _;
@@ -13,24 +16,25 @@ use baton_files::exclusions::Exclusions;
 use baton_files::parallel;
 use baton_files::walk::{FINDER_FILE, GIT_DIR};
 
-/// First words of a pointer, and the sizes that pointers have (git-lfs, `docs/spec.md`). Only files of such a size are opened.
+/// Prefix and size range of a pointer (git-lfs, `docs/spec.md`). Only files in that range are
+/// opened.
 const LFS_POINTER_PREFIX: &[u8] = b"version https://git-lfs.github.com/spec/v1";
 const LFS_POINTER_BYTES: std::ops::Range<u64> = 120..200;
 
-/// Entries of a directory that are looked at. No release has more.
+/// The scan stops after this many entries, because no release has more.
 const ENTRIES_MAX: usize = 1_000_000;
 
-/// Paths that a message names.
+/// Number of paths that a message lists.
 const LISTED_PATHS_MAX: usize = 3;
 
-/// Endings of files that show which variables to set, and hold no values.
+/// Suffixes of `.env` templates, which list the variables but hold no real values.
 const TEMPLATE_SUFFIXES: [&str; 5] = ["example", "sample", "template", "dist", "defaults"];
 
-/// Directories with other people's packages. Their `.env` files hold no secrets of this project, and their pointers are none
-/// that its checkout could fetch.
+/// Directories with third-party packages. Their `.env` files hold no secrets of this project, and
+/// this project's checkout cannot fetch the files behind their pointers.
 const VENDOR_DIRECTORIES: [&str; 3] = ["node_modules", "vendor", "site-packages"];
 
-/// Paths below a directory, by what they mean for its release.
+/// Paths below a directory, grouped by what they mean for its release.
 #[derive(Debug, Default)]
 pub struct DirectoryScan {
     env_files: Vec<PathBuf>,
@@ -41,12 +45,13 @@ pub struct DirectoryScan {
 }
 
 impl DirectoryScan {
-    /// Looks through a directory. Packing names a path that cannot be read and a wrong pattern, so this skips them.
+    /// Scans a directory. Ignores unreadable paths and invalid `exclude` patterns, because packing
+    /// reports them.
     pub fn new(directory: &Path) -> Self {
         Self::with_exclusions(directory, &Exclusions::load(directory).unwrap_or_default())
     }
 
-    /// Like [`Self::new`], whatever a `baton.toml` there excludes.
+    /// Like [`Self::new`], but ignores `exclude` in `baton.toml`.
     pub fn ignoring_exclusions(directory: &Path) -> Self {
         Self::with_exclusions(directory, &Exclusions::default())
     }
@@ -86,7 +91,7 @@ impl DirectoryScan {
         all
     }
 
-    /// Returns the pointers of Git LFS among the files of the `directory`. This looks at each file.
+    /// Returns the files that are Git LFS pointers. Costs at least one system call per file.
     pub fn lfs_pointers(&self, directory: &Path) -> Vec<PathBuf> {
         let pointer = |path: &PathBuf| {
             Ok::<_, ()>(is_lfs_pointer(&directory.join(path)).then(|| path.clone()))
@@ -94,14 +99,16 @@ impl DirectoryScan {
         parallel::map_items(&self.files, pointer).into_iter().flatten().flatten().collect()
     }
 
-    /// Names the paths that `exclude` leaves out, if there are any. Those at the top come first.
+    /// Returns a line that lists the excluded paths, top-level ones first; `None` if nothing is
+    /// excluded.
     pub fn exclusion_summary(&self) -> Option<String> {
         (!self.excluded.is_empty())
             .then(|| format!("left out: {}", text::list_paths(&self.excluded)))
     }
 }
 
-/// Returns the files like `.env` in the `copy` of a `project` that git does not track, and that the release would not have.
+/// Returns the `.env` files in `copy` that the release excludes and that git does not track in
+/// `project`.
 pub(super) fn excluded_secrets(project: &Path, copy: &Path) -> Vec<PathBuf> {
     let (exclusions, mut found) = (
         Exclusions::load(copy).unwrap_or_default(),
@@ -130,10 +137,10 @@ fn is_vendored(path: &Path) -> bool {
     path.iter().any(|part| VENDOR_DIRECTORIES.iter().any(|it| part == *it))
 }
 
-/// Returns the warnings about a directory that is to be released as it is.
+/// Returns the warnings about a directory that is released without a build.
 ///
 /// # Errors
-/// The directory has pointers of Git LFS in place of files.
+/// The directory has Git LFS pointers in place of the real files.
 pub fn check(directory: &Path) -> Result<Vec<String>, CommandError> {
     let contents = DirectoryScan::new(directory);
     let pointers = contents.lfs_pointers(directory);
@@ -176,7 +183,7 @@ pub fn pointer_warning(pointers: &[PathBuf]) -> Option<String> {
     })
 }
 
-/// Names the first paths, and counts the others.
+/// Lists the first few paths, and counts the rest.
 pub fn summarize_paths(paths: &[PathBuf]) -> String {
     let mut paths = paths.to_vec();
     paths.sort();

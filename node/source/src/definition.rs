@@ -1,4 +1,7 @@
-//! Service definition of a directory that is to be deployed.
+//! Finds and reads the service definition (`baton.toml`) for a directory that is to be deployed.
+//!
+//! If the directory has none, the file comes from the project whose build `output` the directory
+//! is, or from the group's current release.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -19,12 +22,13 @@ pub fn release_tree_path(data_dir: &Path, release: &ReleaseView) -> PathBuf {
     data_dir.join("releases").join(&release.service).join(&release.id).join("tree")
 }
 
-/// Returns whether the files are those of a repository that has a build.
+/// Returns whether the source is a commit whose `baton.toml` has a `[build]`.
 pub fn needs_build(source: &ReleaseSource) -> Result<bool, CommandError> {
     Ok(read_definition(source)?.1.build.is_some())
 }
 
-/// Returns the `baton.toml` of a repository; empty for other files, which are never built.
+/// Returns the text and the parsed form of a commit's `baton.toml`. Both are empty for other
+/// sources, which are never built.
 pub fn read_definition(source: &ReleaseSource) -> Result<(String, ServiceFile), CommandError> {
     if !source.is_commit {
         return Ok(Default::default());
@@ -35,7 +39,8 @@ pub fn read_definition(source: &ReleaseSource) -> Result<(String, ServiceFile), 
     Ok((text, file))
 }
 
-/// Returns the `baton.toml` of a directory with the `output` of its build, and whether it is for files only.
+/// Returns the text of the directory's `baton.toml`, the `output` of its build, and whether the
+/// service only serves files.
 fn read_build_output(directory: &Path) -> Option<(String, PathBuf, bool)> {
     let text = read_service_file(directory).ok()??;
     let file = service::parse(&text).ok()?;
@@ -43,7 +48,8 @@ fn read_build_output(directory: &Path) -> Option<(String, PathBuf, bool)> {
     Some((text, output, file.spec.is_some_and(|it| it.is_files)))
 }
 
-/// Refuses the sources of a site in the place of the result of its build. A web server would publish all of them.
+/// Rejects a site's source directory where its build output is expected, because the web server
+/// would publish all the sources.
 pub(crate) fn reject_unbuilt(directory: &Path) -> Result<(), CommandError> {
     if load_service_file(directory).is_ok_and(|file| file.build.is_some_and(|it| it.root > 0)) {
         return Err(CommandError::refused(format!(
@@ -64,7 +70,8 @@ pub(crate) fn reject_unbuilt(directory: &Path) -> Result<(), CommandError> {
     }
 }
 
-/// Returns the path and the text of the `baton.toml` that names a directory as the `output` of its build.
+/// Returns the path and the text of the `baton.toml` that names a directory as the `output` of its
+/// build.
 fn project_definition(directory: &Path) -> Option<(PathBuf, String)> {
     directory.ancestors().skip(1).find_map(|project| {
         let (text, output, _) = read_build_output(project)?;
@@ -72,16 +79,17 @@ fn project_definition(directory: &Path) -> Option<(PathBuf, String)> {
     })
 }
 
-/// Returns the `baton.toml` of the project whose `output` a directory is, if the directory has none of its own.
+/// If `directory` is the `output` of a project and has no `baton.toml`, returns the path of the
+/// project's file.
 pub(crate) fn inherited_definition_path(directory: &Path) -> Option<PathBuf> {
     let is_missing = directory.join(SERVICE_FILE).symlink_metadata().is_err();
     project_definition(directory).filter(|_| is_missing).map(|(path, _)| path)
 }
 
-/// Returns whether the project in the present directory has a `[build]`.
+/// Returns whether the project in the current directory has a `[build]`.
 ///
 /// # Errors
-/// The directory has no `baton.toml`, and may be anything, such as a home directory.
+/// The directory has no `baton.toml`. It could then be anything, such as a home directory.
 pub fn current_project_has_build() -> Result<bool, CommandError> {
     let text = read_service_file(Path::new(".")).map_err(CommandError::refused)?.ok_or_else(|| {
         CommandError::refused("the current directory has no baton.toml. To write one for the project in it: baton new. Or name a directory or a version: baton deploy --help")
@@ -92,7 +100,8 @@ pub fn current_project_has_build() -> Result<bool, CommandError> {
         .is_some())
 }
 
-/// Returns the service that the `baton.toml` of a directory names, or that of the project whose output it is.
+/// Returns the service name from the directory's `baton.toml`, or else from the project whose
+/// `output` the directory is.
 pub fn service_of(directory: &Path) -> Option<ServiceName> {
     let directory = directory.canonicalize().ok()?;
     let local = read_service_file(&directory).ok()?;
@@ -101,7 +110,8 @@ pub fn service_of(directory: &Path) -> Option<ServiceName> {
         .service
 }
 
-/// Returns whether a deployment would copy the `baton.toml` of its project into a directory, and says so. A plan writes nothing.
+/// Dry run of [`copy_from_project`], for plans: returns whether the file would be copied, and
+/// prints that.
 pub fn would_copy_from_project(context: &ClientContext, directory: &Path) -> bool {
     let Some(source) = inherited_definition_path(directory) else { return false };
     context.print_progress(|| {
@@ -114,7 +124,8 @@ pub fn would_copy_from_project(context: &ClientContext, directory: &Path) -> boo
     true
 }
 
-/// Returns the service that a release of a directory would have. Packing names the errors of its `baton.toml`.
+/// Returns the service spec that a release of the directory would have. Ignores errors in
+/// `baton.toml`, because packing reports them.
 pub fn spec_of(directory: &Path) -> Option<ServiceSpec> {
     let local = read_service_file(directory).ok()?;
     service::parse(&local.or_else(|| project_definition(directory).map(|(_, text)| text))?)
@@ -122,12 +133,13 @@ pub fn spec_of(directory: &Path) -> Option<ServiceSpec> {
         .spec
 }
 
-/// Returns the service of the release that a group has on this server.
+/// Returns the service spec of the group's current release on this server.
 pub fn current_spec(data_dir: &Path, group: &GroupName) -> Option<ServiceSpec> {
     spec_of(&current_link(data_dir, group).canonicalize().ok()?)
 }
 
-/// Gives the result of a build the `baton.toml` of its project, which names it as `output`.
+/// Copies a project's `baton.toml` into the `output` directory of its build. Warns if a different
+/// file is already there.
 pub fn copy_from_project(context: &ClientContext, directory: &Path) -> Result<(), CommandError> {
     let Some((source, text)) = project_definition(directory) else { return Ok(()) };
     let local = directory.join(SERVICE_FILE);
@@ -149,15 +161,16 @@ pub fn copy_from_project(context: &ClientContext, directory: &Path) -> Result<()
     Ok(())
 }
 
-/// Copies `baton.toml` from the present release of the group into a directory that has none, as after an adoption.
-/// Returns the version of that release, if the file was copied.
+/// Copies `baton.toml` from the group's current release into a directory that has none, as after an
+/// adoption. Returns the version of that release if the file was copied.
 pub async fn copy_from_current_release(
     context: &ClientContext,
     group: &GroupName,
     directory: &Path,
 ) -> Result<Option<String>, CommandError> {
     let missing = directory.join(SERVICE_FILE);
-    // A link counts as a file. Its target may lie outside the directory, and this command runs as root.
+    // A link counts as a file. Its target may lie outside the directory, and this command runs as
+    // root.
     if missing.symlink_metadata().is_ok() {
         return Ok(None);
     }

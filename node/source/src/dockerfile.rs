@@ -1,4 +1,5 @@
-//! Declarations of a Dockerfile, for `baton new` and for its build. The crate `parse-dockerfile` reads the syntax.
+//! Extracts what a Dockerfile declares (stages, ports, volumes, secrets), for `baton new` and for
+//! image builds. The crate `parse-dockerfile` parses the syntax.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,13 +12,13 @@ use regex_lite::{Captures, Regex};
 use baton_base::collect::CollectTree as _;
 use baton_files::text_file;
 
-/// Size of a Dockerfile.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Size of a text with its variables filled in. Each line could otherwise double a value.
+/// Limit on the bytes that variable expansion inserts into one text. Without it, each line could
+/// double a value.
 const EXPANDED_BYTES_MAX: usize = 64 * 1024;
 
-/// Arguments that the engine gives values.
+/// Build arguments that the container engine sets by itself.
 const PREDEFINED_ARGS: [&str; 8] = [
     "TARGETPLATFORM",
     "TARGETOS",
@@ -29,40 +30,42 @@ const PREDEFINED_ARGS: [&str; 8] = [
     "BUILDVARIANT",
 ];
 
-/// Dockerfile that has been read.
 #[derive(Debug, Default)]
 pub struct Dockerfile {
     text: String,
     stages: Vec<BuildStage>,
     /// Each `ARG`, with whether it has a default.
     pub args: BTreeMap<String, bool>,
-    /// Id of each secret that a step mounts, by the offset of its option.
+    /// ID of each secret that a `RUN` step mounts, keyed by the byte offset of its `--mount`
+    /// option.
     secrets: BTreeMap<usize, String>,
-    /// Options that would give a step the network, a device or the rights of the server.
+    /// `RUN` options that would give a step the server's network, devices or privileges.
     pub privileges: BTreeSet<String>,
 }
 
-/// Image that a stage makes.
+/// One stage of a Dockerfile, including what it inherits from its parent stages.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BuildStage {
     pub name: Option<String>,
-    /// Image that the first of its ancestors begins with.
+    /// External image at the start of this stage's `FROM` chain.
     pub base: String,
-    /// Offset of the end of its `FROM`.
+    /// Byte offset at which the `FROM` instruction ends.
     from_end: usize,
     pub env: BTreeMap<String, String>,
     pub directory: Option<String>,
     pub ports: Vec<u16>,
     pub volumes: Vec<String>,
-    /// Lines of `ENTRYPOINT`, `CMD` and `HEALTHCHECK`.
+    /// Command lines of `ENTRYPOINT`, `CMD` and `HEALTHCHECK`.
     pub entrypoint: Option<String>,
     pub command: Option<String>,
     pub health: Option<String>,
-    /// Patterns of the files that it copies from the context, also through other stages.
+    /// Patterns of the files that the stage copies from the build context, directly or through
+    /// other stages.
     pub sources: BTreeSet<String>,
 }
 
-/// Replaces `$NAME`, `${NAME}` and `${NAME:-default}`, as Dockerfiles and Compose do. An unknown name stands for nothing.
+/// Expands `$NAME`, `${NAME}` and `${NAME:-default}`, as Dockerfiles and Compose do. An unknown
+/// variable expands to the empty string.
 pub(crate) fn expand(text: &str, values: &BTreeMap<String, String>) -> String {
     let Ok(variable) = Regex::new(r"\$\$|\$(\w+)|\$\{(\w+)(?::?-([^}]*)|[^}]*)\}") else {
         return text.to_owned();
@@ -100,10 +103,8 @@ fn flag_value<'a>(flag: &'a Flag<'_>) -> &'a str {
 }
 
 impl Dockerfile {
-    /// Reads a file.
-    ///
     /// # Errors
-    /// The file cannot be read, or is no Dockerfile, for the returned reason.
+    /// The file cannot be read or parsed.
     pub fn read(path: &Path) -> Result<Self, String> {
         Self::parse(text_file::read(path, FILE_BYTES_MAX).map_err(|it| it.to_string())?)
     }
@@ -196,7 +197,7 @@ impl Dockerfile {
             Instruction::Copy(it) => self.apply_copy(&it.options, &it.src, stage),
             Instruction::Add(it) => self.apply_copy(&it.options, &it.src, stage),
             Instruction::Run(it) => self.apply_run(it, stage),
-            // These steps run in the stages that begin with this one.
+            // `ONBUILD` steps run in the stages that derive from this one.
             Instruction::Onbuild(it) => {
                 self.apply_instruction(&it.instruction, &mut BuildStage::default(), values)
             }
@@ -212,7 +213,7 @@ impl Dockerfile {
             return;
         }
         for source in sources {
-            // The value of a variable may depend on the processor.
+            // Variables are not expanded, because their values may depend on the CPU architecture.
             if let Source::Path(path) = source
                 && !path.value.contains("://")
                 && !path.value.starts_with('$')
@@ -261,12 +262,13 @@ impl Dockerfile {
         &self.text
     }
 
-    /// Returns the images with which the stages begin, the last one first.
+    /// Returns the base image of each stage, last stage first.
     pub(crate) fn bases(&self) -> impl Iterator<Item = &str> {
         self.stages.iter().rev().map(|it| it.base.as_str())
     }
 
-    /// Returns the images of others that `FROM` and `COPY --from` name, with these `arguments` of the build.
+    /// Returns the external images that `FROM` and `COPY --from` refer to, given these build
+    /// `arguments`.
     pub fn external_images(&self, arguments: &BTreeMap<String, String>) -> BTreeSet<String> {
         let Ok(parsed) = parse_dockerfile::parse(&self.text) else { return BTreeSet::new() };
         let (mut values, mut images, mut stages) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
@@ -291,7 +293,6 @@ impl Dockerfile {
         images
     }
 
-    /// Returns the names of the stages.
     pub fn stage_names(&self) -> Vec<&str> {
         self.stages.iter().filter_map(|it| it.name.as_deref()).collect()
     }
@@ -301,8 +302,12 @@ impl Dockerfile {
         self.secrets.values().map(String::as_str).collect_set()
     }
 
-    /// Returns the text for an engine. Each step with a secret also mounts the secret `mark`, which does not exist. An engine's cache
-    /// ignores the values of secrets, but not their ids, so another mark runs these steps again. Each stage begins with the `instruction`.
+    /// Returns the text to pass to the container engine, with `instruction` inserted at the start
+    /// of each stage.
+    ///
+    /// Each step that mounts a secret also mounts a nonexistent secret with the ID `mark`. The
+    /// engine's cache ignores the values of secrets but not their IDs, so a different mark reruns
+    /// these steps.
     pub fn with_cache_mark(&self, mark: &str, instruction: &str) -> String {
         let mounts = self.secrets.keys().map(|at| (*at, format!("--mount=type=secret,id={mark} ")));
         let first = self.stages.iter().map(|stage| (stage.from_end, format!("\n{instruction}")));

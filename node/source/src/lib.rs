@@ -1,5 +1,8 @@
-//! Sources of releases: directories, release files, commits, assets and images, of this machine or as an [`upload`].
-//! [`project`] recognizes what they contain. This crate needs nothing that only Linux has.
+//! Gets the files that a release is made from: a directory, a release file, a git commit, a GitHub
+//! asset or a container image. The files are on this machine, or arrive as an [`upload`].
+//! [`project`] detects which kind of application they contain.
+//!
+//! This crate also runs on laptops, so it uses nothing that is specific to Linux.
 
 pub mod archive;
 pub mod asset;
@@ -38,20 +41,21 @@ use baton_files::runnable::{SERVICE_FILE, read_service_file};
 
 /// Files that are to become a release.
 pub struct ReleaseSource {
-    /// Absolute path of a directory or a release file. The node may have another working directory than this command.
+    /// Path of a directory or a release file. It is absolute, because the node may have a different
+    /// working directory than this command.
     pub path: PathBuf,
     /// Commit that the directory contains, if known.
     pub origin: Option<Origin>,
-    /// Version that the commit suggests.
+    /// Default version, derived from the commit.
     pub version: Option<Version>,
-    /// Whether these are the files of a commit, or a copy like them, which may need a build.
+    /// Whether the files are a fresh checkout of a commit, or an equivalent copy of a working
+    /// directory. Only such files are built.
     pub is_commit: bool,
-    /// Directory that vanishes after the release is packed.
+    /// Keeps the temporary directory alive until the release is packed.
     _checkout: Option<CheckoutDir>,
 }
 
 impl ReleaseSource {
-    /// Finds a directory or a file of this machine.
     pub fn from_local_path(location: &str) -> Result<Self, CommandError> {
         let path = absolute(location)?;
         let origin = path.is_dir().then(|| git::origin_of(&path)).flatten();
@@ -71,8 +75,11 @@ impl ReleaseSource {
         Ok(Self { path, origin, version, is_commit: true, _checkout: Some(checkout) })
     }
 
-    /// Returns the files for an image instead, if one is named or lies in the directory. Its `baton.toml` is that of this source, or else that of the
-    /// release that `group` runs.
+    /// Switches to a container image, if `arguments` names one or the directory contains an image
+    /// archive.
+    ///
+    /// The new source gets the `baton.toml` of this one. If there is none, it gets the file from
+    /// the current release of `group`.
     pub async fn with_image(
         self,
         context: &ClientContext,
@@ -113,8 +120,9 @@ impl ReleaseSource {
         })
     }
 
-    /// Refuses a directory with pointers of Git LFS, and warns of other files that nobody means to release as `version`. The files
-    /// of a commit were checked when they were fetched.
+    /// Rejects a directory that contains Git LFS pointers, and warns about files that are probably
+    /// not meant to be released as `version`. Skips commits, because they are checked when they are
+    /// fetched.
     pub fn check(
         &self,
         context: &ClientContext,
@@ -148,7 +156,7 @@ impl ReleaseSource {
         Ok(())
     }
 
-    /// Returns the files from which the release is made. With `builds`, those from which it is built.
+    /// Returns the files to pack or, if `builds` is set, the files to run the build on.
     pub fn with_build(
         self,
         context: &ClientContext,
@@ -158,7 +166,8 @@ impl ReleaseSource {
         match (builds, self.is_commit) {
             (true, _) => self.for_build(context),
             (false, true) => Ok(self),
-            // The directory of an asset has any name, and its files are built.
+            // An asset is already built, and its directory can have any name, so the check for
+            // unbuilt sources does not apply.
             (false, false) if asset.asset.is_some() => Ok(self),
             (false, false) => {
                 definition::reject_unbuilt(&self.path)?;
@@ -172,7 +181,8 @@ impl ReleaseSource {
         }
     }
 
-    /// Like [`Self::with_build`], for files that leave this machine. Names those that stay here.
+    /// Like [`Self::with_build`], for files that will be uploaded. Prints the paths that are left
+    /// out of the upload.
     pub fn for_upload(
         self,
         context: &ClientContext,
@@ -209,14 +219,15 @@ impl ReleaseSource {
         Ok(source)
     }
 
-    /// Warns of files that work only on a Mac.
+    /// Warns about files that work only on macOS.
     pub fn warn_of_macos(&self, context: &ClientContext) {
         macos::warnings(&self.path)
             .iter()
             .for_each(|warning| context.console.warn(&format!("warning: {warning}")));
     }
 
-    /// Returns a copy of a directory in which its `[build]` can run. The files of a commit are such a copy already.
+    /// Copies the project to a temporary directory in which its `[build]` can run. A commit is
+    /// already such a copy, and is used in place.
     pub fn for_build(self, context: &ClientContext) -> Result<Self, CommandError> {
         let shown = self.path.display().to_string();
         let was_commit = self.is_commit;
@@ -259,7 +270,7 @@ impl ReleaseSource {
         Ok(Self { path, _checkout: Some(checkout), ..source })
     }
 
-    /// Fetches a commit, or the asset of a release.
+    /// Fetches a commit, or the asset of a GitHub release if one is named.
     pub fn fetch(
         context: &ClientContext,
         repository: &Repository,
@@ -272,11 +283,11 @@ impl ReleaseSource {
         Ok(Self { path, origin, version, is_commit: false, _checkout: Some(directory) })
     }
 
-    /// Fetches a commit.
     fn check_out(context: &ClientContext, repository: &Repository) -> Result<Self, CommandError> {
         context.print_progress(|| format!("fetching {repository}"));
         let checkout = temporary_directory()?;
-        // A build gets these files. The directory above stays closed to everybody but root.
+        // The build must be able to read these files. The parent directory stays accessible only to
+        // root.
         let path = checkout.path().join("files");
         FileAccess::Public.create_new_directory(&path).map_err(CommandError::error)?;
         let Checkout { origin, version, warning } = repository.check_out(context, &path)?;
@@ -287,7 +298,7 @@ impl ReleaseSource {
     }
 }
 
-/// Returns the full path of a file that exists.
+/// Canonicalizes a path, which must exist.
 pub fn absolute(location: &str) -> Result<PathBuf, CommandError> {
     let path = Path::new(location).canonicalize();
     path.map_err(|error| CommandError::refused(format!("{location}: {error}")))

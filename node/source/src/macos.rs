@@ -1,4 +1,5 @@
-//! Files that work on a Mac, and not on a server.
+//! Warns about files that work on macOS but not on a Linux server: Mach-O binaries, and names in
+//! decomposed Unicode.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -10,10 +11,11 @@ use icu_normalizer::ComposingNormalizerBorrowed;
 
 use crate::contents::{DirectoryScan, summarize_paths};
 
-/// Endings of libraries, which need not be executable.
+/// Libraries are checked even if they are not executable.
 const LIBRARY_EXTENSIONS: [&str; 4] = ["node", "so", "dylib", "bundle"];
 
-/// Directory in which a package of npm has its library for each system.
+/// Directory in which an npm package ships its library for every platform, so macOS binaries are
+/// expected there.
 const PREBUILDS_DIR: &str = "prebuilds";
 
 /// Returns the warnings about a directory that is to be uploaded.
@@ -46,14 +48,15 @@ pub fn warnings(directory: &Path) -> Vec<String> {
     programs.into_iter().chain(names).collect()
 }
 
-/// Recognizes a program for one processor (`mach-o/loader.h`), or for several (`mach-o/fat.h`).
+/// Recognizes a binary for one architecture (`mach-o/loader.h`) or for several (`mach-o/fat.h`).
 fn is_mach_o(path: &Path) -> bool {
     let is_candidate = path
         .extension()
         .is_some_and(|extension| LIBRARY_EXTENSIONS.iter().any(|it| extension == *it))
         || path.metadata().is_ok_and(|it| it.mode() & 0o100 != 0);
     let mut start = [0; 8];
-    // A class of Java begins like a program for several processors. In place of their number, it has a version from 45 on.
+    // A Java class file has the same magic number as a fat binary. In place of the number of
+    // architectures, it has a version of 45 or more.
     is_candidate
         && File::open(path).and_then(|mut it| it.read_exact(&mut start)).is_ok()
         && matches!(

@@ -1,14 +1,16 @@
-//! Directory of migrations that no command of a release applies.
+//! Detects database migrations in a project, so that baton can warn when no command of the release
+//! applies them.
 
 use std::path::Path;
 
 use crate::project::Project;
 
-/// Usual places. Flyway and Liquibase have others, and run when the application starts.
+/// Flyway and Liquibase use other directories. They are left out, because they run when the
+/// application starts.
 const MIGRATION_DIRS: &str =
     "migrations db/migrate */migrations */*/migrations drizzle alembic/versions";
 
-/// Words of a command that migrates a database.
+/// Substrings that mark a command as a database migration.
 const COMMAND_KEYWORDS: [&str; 5] =
     ["migrat", "db:prepare", "db upgrade", "upgrade head", "db push"];
 
@@ -20,12 +22,12 @@ pub fn find_directory(project: &Path) -> Option<String> {
     project.find(MIGRATION_DIRS).into_iter().find(has_any)
 }
 
-/// Returns whether a command or a script says that it migrates a database.
+/// Guesses from its text whether a command or script migrates a database.
 pub fn is_migration_command(command: &str) -> bool {
     COMMAND_KEYWORDS.iter().any(|keyword| command.contains(keyword))
 }
 
-/// Returns the remark on such a directory.
+/// Returns the warning for a directory of migrations that no task applies.
 pub fn warning(directory: &str) -> String {
     format!(
         "no task applies the migrations in {directory}. Unless the service does that when it starts, add a [[task]] to baton.toml"

@@ -1,4 +1,7 @@
-//! Repositories with several applications, each with its own `baton.toml`. One whose `[build]` has a `root` is built from there.
+//! Selects one application (a member) in a repository that has several, each with its own
+//! `baton.toml`.
+//!
+//! If the member's `[build]` has a `root`, the build runs from that ancestor directory.
 
 use std::path::{Path, PathBuf};
 
@@ -12,17 +15,18 @@ use baton_api::exit::CommandError;
 use baton_files::runnable::{SERVICE_FILE, load_service_file};
 use baton_files::walk::GIT_DIR;
 
-/// Depth at which a `baton.toml` is looked for.
+/// Depth limit of the search for `baton.toml` files.
 const DEPTH_MAX: usize = 5;
 
-/// Files of which the top of a workspace has one.
+/// The root of a workspace has at least one of these entries.
 const WORKSPACE_MARKERS: [&str; 6] =
     [GIT_DIR, "package.json", "pyproject.toml", "go.work", "Cargo.toml", "pom.xml"];
 
-/// Returns the directory at which the project of a directory begins, and the way back from there.
+/// Returns the root directory of the build, and the source's path relative to it.
 ///
 /// # Errors
-/// `build.root` leads out of the repository. A cloned project must not send a person's other files to a server.
+/// `build.root` points outside the repository. A cloned project must not be able to send the user's
+/// other files to a server.
 pub(crate) fn build_root(source: &ReleaseSource) -> Result<(PathBuf, PathBuf), CommandError> {
     let levels =
         load_service_file(&source.path).ok().and_then(|it| it.build).map_or(0, |it| it.root);
@@ -41,7 +45,8 @@ pub(crate) fn build_root(source: &ReleaseSource) -> Result<(PathBuf, PathBuf), C
     Ok((root.to_owned(), source.path.strip_prefix(root).map_err(CommandError::error)?.to_owned()))
 }
 
-/// Returns the directories below the top of a commit that have a `baton.toml`, each with its service, and the faults of such files.
+/// Returns each subdirectory that has a `baton.toml`, with its service, and the errors of the files
+/// that are invalid.
 fn find_members(top: &Path) -> (Vec<(PathBuf, ServiceName)>, Vec<String>) {
     let mut walk = WalkBuilder::new(top);
     walk.standard_filters(false)
@@ -70,11 +75,13 @@ pub fn may_build(source: &ReleaseSource) -> bool {
         || (source.is_commit && !source.path.join(SERVICE_FILE).exists())
 }
 
-/// Narrows a commit to the application of a group: the one of the `service`, else that of the group's
-/// present release, else the one that is named like the group or the only one.
+/// Narrows a commit to the application that a group runs. That is, in order of preference:
+/// - the application of `service`
+/// - the application of the group's current release
+/// - the application that has the group's name, or the only one
 ///
 /// # Errors
-/// The commit has several applications, and nothing tells which is meant.
+/// The commit has several applications, and none of these rules selects one.
 pub async fn select_member(
     context: &ClientContext,
     source: &mut ReleaseSource,
@@ -107,7 +114,7 @@ pub async fn select_member(
         _ if !errors.is_empty() => {
             return Err(CommandError::refused(errors.join("\n")));
         }
-        // The top gets the file of the last release.
+        // No `baton.toml` anywhere: the root later gets the file of the previous release.
         (_, []) => return Ok(()),
         ([], _) if current.is_some() => {
             let (desired, names) = (desired.unwrap_or_default(), names());

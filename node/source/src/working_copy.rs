@@ -1,4 +1,5 @@
-//! The files of a project that a commit would have, and their copy, in which a build runs. The directory itself stays as it is.
+//! Lists the files of a working directory that a commit would contain, and copies them for a build.
+//! The build runs in the copy, so the user's directory is never changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -18,15 +19,16 @@ use baton_files::walk::{FINDER_FILE, GIT_DIR};
 /// Files of a directory that git tracks, or would add.
 pub(crate) struct WorkingCopy<'a> {
     directory: &'a Path,
-    /// Names of these files, and of the directories above them, for each directory.
+    /// For each directory, the names of the included files and subdirectories.
     names: BTreeMap<PathBuf, BTreeSet<OsString>>,
-    /// Whether git has listed them. Otherwise they follow from the patterns alone.
+    /// If false, the list is derived from the `.gitignore` patterns alone.
     pub(crate) is_listed_by_git: bool,
 }
 
 impl<'a> WorkingCopy<'a> {
     pub(crate) fn new(directory: &'a Path) -> io::Result<Self> {
-        // A repository may ignore the whole directory, which is then no part of it.
+        // The list is empty if the repository ignores the whole directory. Treat it as outside the
+        // repository then.
         let listed = git::files(directory).filter(|it| !it.is_empty());
         let is_listed = listed.is_some();
         let files = listed.map_or_else(|| list_by_gitignore(directory), Ok)?;
@@ -38,7 +40,8 @@ impl<'a> WorkingCopy<'a> {
         Ok(Self { directory, names, is_listed_by_git: is_listed })
     }
 
-    /// Calls `visit` for each entry, with whether it belongs to the files. Enters only directories that do, and follows no link.
+    /// Calls `visit` for each entry, with whether the working copy includes it. Enters only
+    /// included directories, and follows no symlinks.
     fn walk(
         &self,
         mut visit: impl FnMut(&Path, fs::FileType, bool) -> io::Result<()>,
@@ -83,8 +86,11 @@ impl<'a> WorkingCopy<'a> {
         Ok(found.into_iter().collect())
     }
 
-    /// Copies the files into the new directory `to`, where the file `definition` becomes the `baton.toml`. A virtual environment or `node_modules` from another machine
-    /// would only mislead the build.
+    /// Copies the files into the new directory `to`, where the file `definition` becomes
+    /// `baton.toml`.
+    ///
+    /// Ignored files are left out, because a virtual environment or `node_modules` from another
+    /// machine would mislead the build.
     pub(super) fn copy(&self, to: &Path, definition: &Path) -> io::Result<()> {
         FileAccess::Public.create_new_directory(to)?;
         self.walk(|path, kind, is_included| match (self.directory.join(path), to.join(path)) {
@@ -98,11 +104,13 @@ impl<'a> WorkingCopy<'a> {
     }
 }
 
-/// Gives the entries of a directory the names that git has `listed` for them. On macOS, `Logo.png` also opens `logo.png`, and `é` the
-/// same letter in two code points. A checkout on Linux has the names of git, so the build must get those.
+/// Renames `entries` to the spelling that git has `listed` for them.
+///
+/// On macOS, `Logo.png` also opens `logo.png`, and a composed `é` also opens a decomposed one. A
+/// checkout on Linux has git's spelling, so the build must get it too.
 ///
 /// # Errors
-/// Git has these two names for one entry.
+/// Returns two names that git lists for the same entry.
 fn use_git_spelling<T>(
     entries: &mut BTreeMap<OsString, T>,
     listed: &BTreeSet<OsString>,
@@ -125,7 +133,8 @@ fn use_git_spelling<T>(
     Ok(())
 }
 
-/// Returns the paths that no `.gitignore` names. In a repository, those of the directories above count, too.
+/// Returns the paths that no `.gitignore` matches. Inside a repository, the ignore files of parent
+/// directories also apply.
 fn list_by_gitignore(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let is_refused = git::is_unreadable_repository(directory);
     let mut walk = WalkBuilder::new(directory);

@@ -1,7 +1,8 @@
-//! Addresses of this machine while the daemon runs, and other machines with the key of this node.
+//! Tracks this machine's addresses while the daemon runs, and detects other machines that use this
+//! node's key (twins).
 //!
-//! A disk that appears at another address has moved there, or was copied. It is a copy if the key still answers at the old
-//! address. The copy then ends, so that the original keeps its place.
+//! A disk that appears at a new address was either moved or copied. It is a copy if the key still
+//! responds at the old address. The copy then exits, so that the original stays in the mesh.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,13 +19,15 @@ use super::{Driver, NodeError, local_addresses};
 use baton_host::connection::identify_node;
 use baton_host::store::write_atomically;
 
-/// File in the data directory with the addresses at which this node has run last, one in a line. Older daemons ignore it.
+/// File in the data directory with this node's last addresses, one per line. Older daemons ignore
+/// it.
 const ADDRESSES_FILE: &str = "addresses";
 
-/// Interval at which the addresses of this machine are read, and the former ones are tried.
+/// How often this machine's addresses are read, and its former addresses are probed.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Time for which a node tries its former addresses. The original may have been off while its disk was copied.
+/// How long a node probes its former addresses. The original may have been off while its disk was
+/// copied.
 const FORMER_ADDRESS_RETENTION: Duration = Duration::from_secs(600);
 
 /// Addresses at which an earlier daemon of this data directory has run.
@@ -35,10 +38,11 @@ pub(super) struct AddressHistory {
 }
 
 impl AddressHistory {
-    /// Reads the addresses. This node must not listen yet, or it would find itself.
+    /// Reads the former addresses and probes them. This node must not be listening yet, or it would
+    /// find itself.
     ///
     /// # Errors
-    /// The original of this disk runs.
+    /// This disk is a copy, and its original is running.
     pub(super) async fn load(data_dir: &Path, node: NodeId) -> Result<Self, NodeError> {
         let file = data_dir.join(ADDRESSES_FILE);
         let text = std::fs::read_to_string(&file).unwrap_or_default();
@@ -78,7 +82,8 @@ impl AddressHistory {
     }
 }
 
-/// Returns the first of these addresses at which a daemon on another machine, or at another port, proves the key of `node`.
+/// Returns the first of these addresses at which a daemon on another machine, or at another port,
+/// proves the key of `node`.
 async fn find_twin(
     node: NodeId,
     addresses: &[NodeAddress],
@@ -98,7 +103,7 @@ async fn find_twin(
 }
 
 impl Driver {
-    /// Tells the node if this machine has got other addresses.
+    /// Notifies the node if this machine's addresses have changed.
     pub(super) fn update_addresses(&mut self) {
         let config = self.node.config();
         let found =

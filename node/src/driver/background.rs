@@ -1,4 +1,5 @@
-//! Work beside the services that takes a while: tasks, runs of jobs, and the end of a removed group.
+//! Slow work that runs in the background: tasks, jobs, stopping workers, and the cleanup of a
+//! removed group.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use baton_service::leftovers;
 use baton_service::services::Services;
 
 impl Driver {
-    /// Runs a task of a release, or finds out how it has ended.
+    /// Runs a task of a release, or looks up the outcome of an earlier run.
     pub(super) fn run_task(&self, action: TaskAction) {
         let (TaskAction::Start(_, run) | TaskAction::Find(_, run)) = &action;
         let slot = active_slot(&self.node, clock::now(), &run.group);
@@ -26,20 +27,22 @@ impl Driver {
         });
     }
 
-    /// Runs a job, or finds out how its run has ended.
+    /// Runs a job, or looks up the outcome of an earlier run.
     pub(super) fn run_job(&self, action: JobAction) {
         let (JobAction::Start(id, _) | JobAction::Find(id, _)) = &action;
         let (id, slot) = (id.clone(), active_slot(&self.node, clock::now(), &id.group));
         let result_tx = self.result_tx.clone();
         self.spawn_work(move |services| async move {
             let outcome = services.run_job(action, slot).await;
-            // Once the log has the end of the run, only this keeps its release on the disk.
+            // Once the end of the run is in the log, only this report keeps the run's release on
+            // disk.
             let _ = result_tx.send(Input::Leftovers(services.leftovers().list())).await;
             Input::JobEnded(id, outcome)
         });
     }
 
-    /// Tells the node what earlier runs of jobs have left, and from then on each change. This comes before any release can be deleted.
+    /// Reports to the node what earlier job runs have left behind, and then every change. The first
+    /// report must come before any release can be deleted.
     pub(super) fn watch_leftovers(&mut self) {
         let (mut leftovers, result_tx) =
             (self.resources.services.leftovers(), self.result_tx.clone());
@@ -48,7 +51,7 @@ impl Driver {
         tokio::spawn(async move {
             while !result_tx.is_closed() {
                 tokio::time::sleep(leftovers::POLL_INTERVAL).await;
-                // The end of a run may have told the node of leftovers that were gone a moment later.
+                // A finishing run may have reported leftovers that were gone a moment later.
                 let before = leftovers.list();
                 leftovers.reap().await;
                 let now = leftovers.list();
@@ -60,7 +63,8 @@ impl Driver {
         });
     }
 
-    /// Tells the node how far its balancer has closed the sites of a group. baton closes none of HAProxy.
+    /// Reports to the node how far its balancer has closed a group's sites for maintenance. baton
+    /// does not close HAProxy's sites.
     pub(super) fn report_site_closure(
         &mut self,
         group: &GroupName,
@@ -79,7 +83,7 @@ impl Driver {
         }
     }
 
-    /// Stops the workers that an order forbids.
+    /// Stops the workers that the given limit does not allow.
     pub(super) fn limit_workers(&self, group: GroupName, limit: WorkerLimits) {
         let (work, result_tx) =
             (self.resources.services.limit_workers(&group, limit), self.result_tx.clone());
@@ -89,7 +93,7 @@ impl Driver {
         });
     }
 
-    /// Stops the service of a removed group for good.
+    /// Permanently stops the service of a removed group.
     pub(super) fn clear_group(&mut self, group: GroupName) {
         let instances = Slot::BOTH.map(|slot| self.instances.remove(&slot.with_name(&group)));
         self.spawn_work(move |services| async move {
@@ -102,12 +106,11 @@ impl Driver {
         });
     }
 
-    /// Gives the node the result of some work.
     pub(super) fn handle_result(&mut self, result: Input) {
         let cleared =
             if let Input::Cleared(group, _) = &result { Some(group.clone()) } else { None };
         self.feed(result);
-        // A person may create the group anew.
+        // An admin may create the group again.
         if let Some(group) = cleared {
             self.instances.extend(self.resources.services.start_group(&group, &self.service_tx));
         }

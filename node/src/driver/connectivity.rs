@@ -1,18 +1,18 @@
-//! Reasons why this node has no contact with the mesh, for people: addresses that cannot be reached, and the
-//! mesh's refusal to admit the node.
+//! Records why this node cannot reach the mesh, for display to admins: unreachable addresses, and a
+//! rejected request for admission.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Addresses that are remembered: as many as a node uses to find the mesh.
+/// Number of addresses that are tracked: as many as a node uses to find the mesh.
 const ADDRESSES_MAX: usize = 64;
 
-/// Time after which an unanswered dial is reported. This is before its timeout, because people wait for the
-/// reason.
+/// Time after which an unanswered dial is reported. It is shorter than the dial's timeout, because
+/// an admin is waiting for the reason.
 const DIAL_REPORT_DELAY: Duration = Duration::from_secs(3);
 
-/// Reasons why the node has no contact with the mesh. Clones share the same data.
+/// Why the node cannot reach the mesh. Clones share the same data.
 #[derive(Clone, Default)]
 pub struct Connectivity(Arc<Mutex<ConnectivityState>>);
 
@@ -32,7 +32,7 @@ impl Connectivity {
     pub(super) fn record_dial(&self, address: &str) {
         let dials = &mut self.lock().dials;
         if dials.len() >= ADDRESSES_MAX {
-            // Some addresses are of removed nodes. The others are dialed again within seconds.
+            // Some addresses belong to removed nodes. The others are dialed again within seconds.
             dials.clear();
         }
         let first = || DialAttempts { since: Instant::now(), failure: None };
@@ -57,7 +57,7 @@ impl Connectivity {
         self.lock().rejection = None;
     }
 
-    /// Returns why the mesh did not admit this node when it last asked.
+    /// Returns why the mesh rejected this node's last request for admission.
     pub fn rejection(&self) -> Option<String> {
         self.lock().rejection.clone()
     }

@@ -1,4 +1,4 @@
-//! Reasons why a node does not run.
+//! Errors that keep a node from starting, or that stop it.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,7 +14,6 @@ use baton_files::error::StoreError;
 use baton_host::keys::KeyError;
 use baton_net::NetError;
 
-/// Reason why a node does not run.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The node is in no mesh and has no token.
@@ -23,39 +22,36 @@ pub enum NodeError {
          `token_file` in the config"
     )]
     NoMesh,
-    /// The node is in no mesh, and there is no file where the configuration names one with a token.
+    /// The node is in no mesh, and the configured token file does not exist.
     #[error(
         "this node is in no mesh yet, and token_file names {0}, which does not exist: write a token there (baton token)"
     )]
     NoTokenFile(String),
-    /// A group has settings that only a unit of systemd can apply.
+    /// A group has settings that only a systemd unit can apply.
     #[error(
         "[groups.{0}] has user, socket, container, reload, env_file, env_command or credentials. They need a daemon that systemd has \
          started: systemctl start baton"
     )]
     NeedsSystemd(GroupName),
-    /// The configuration no longer has a slot that is in use.
+    /// The configuration lacks a slot that is in use.
     #[error(
         "[groups.{0}] has no second_port, but an instance of {0} runs in the second slot. Put second_port back and start baton. \
          You can remove it when `baton rollout show -g {0}` shows only slot 1 for this server; `baton restart` changes the slot"
     )]
     SlotInUse(GroupName),
-    /// Joining by the config's token failed.
+    /// Joining with the token from the config failed.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// A key or the mesh file is unusable.
     #[error(transparent)]
     Keys(#[from] KeyError),
     /// The state that the founder has inherited is unusable.
     #[error(transparent)]
     Inherited(#[from] MeshRestoreError),
-    /// The store is unusable.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The state is unusable.
     #[error(transparent)]
     Disk(#[from] StateDbError),
-    /// The state of the mesh's founder is gone.
+    /// The founder of the mesh has lost its state.
     #[error(
         "{} has the keys of a mesh, but {STATE_FILE} is missing. Starting anyway would found a second mesh of the \
          same name. If other servers of the mesh are left, let this one join them again: keep root.key and \
@@ -63,7 +59,7 @@ pub enum NodeError {
          address of another server)", .0.display()
     )]
     StateGone(PathBuf),
-    /// The thread that reads the balancer cannot be started.
+    /// The thread that polls the balancer cannot be started.
     #[error("cannot read the load balancer: {0}")]
     Balancer(std::io::Error),
     /// The data directory is a copy of one that is in use.
@@ -71,33 +67,22 @@ pub enum NodeError {
         "this server's data directory is a copy: its original runs at {original}, and keeps its place in the mesh. To let this \
          server join as a new one, give it a name of its own, delete its data directory (rm -r /var/lib/baton), and run: baton join"
     )]
-    CopiedDataDir {
-        /// Address of the original.
-        original: NodeAddress,
-    },
-    /// The mesh knew a later state of this node. The daemon has caught up with that, and must start again.
+    CopiedDataDir { original: NodeAddress },
+    /// The mesh knew a later state of this node. The daemon has caught up, and must restart.
     #[error("this server's disk was restored from an older copy; the daemon starts again")]
     RestartAfterRestore,
-    /// The configuration has changed.
+    /// The configuration has changed, so the daemon must restart.
     #[error("the daemon starts again with its new configuration")]
     RestartForReload,
     /// The state on disk is invalid.
     #[error(transparent)]
     Unreadable(#[from] StartError),
-    /// The network is unusable.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// The agent-check's port is unusable.
     #[error(
         "cannot answer HAProxy's agent-check on {address}: {cause}; set `agent_check`, or \"off\""
     )]
-    AgentCheck {
-        /// Address of the port.
-        address: SocketAddr,
-        /// System error.
-        cause: std::io::Error,
-    },
-    /// The system call failed.
+    AgentCheck { address: SocketAddr, cause: std::io::Error },
     #[error("{0}")]
     System(#[from] std::io::Error),
 }

@@ -1,4 +1,4 @@
-//! Measurements of gates, in the background.
+//! Runs a rollout's gate measurements in the background, and feeds the results to the node.
 
 use baton_protocol::node::Input;
 use baton_rollout::agent::gates::{GateMeasurement, GateResult};
@@ -7,7 +7,6 @@ use super::Driver;
 use crate::gates::{GateTarget, measure};
 
 impl Driver {
-    /// Measures a gate for the rollout of a group.
     pub(super) fn measure(&self, measurement: GateMeasurement) {
         let subject =
             GateTarget::for_group(self.node.cluster(), &measurement.group, measurement.age);

@@ -1,4 +1,4 @@
-//! Handle by which the rest of the daemon, mainly its API, talks to the running node.
+//! The handle through which the rest of the daemon, mainly its API, talks to the running node.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -26,10 +26,11 @@ use baton_host::store::{PackProgress, Store};
 use baton_service::environment::ServiceEnvironment;
 use baton_service::services::Services;
 
-/// Timeout for an answer of the leader that a person waits for: some round trips on a long link.
+/// An admin waits for the response, so this allows only a few round trips on a slow link.
 pub(crate) const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Age of the data that a person's measurement of a gate takes into account. In a rollout, it is that of the stage.
+/// Time window of the data when an admin measures a gate by hand. In a rollout, the window is the
+/// age of the stage.
 const MANUAL_GATE_WINDOW: Duration = Duration::from_secs(60);
 
 /// Function that reads the node's state between two of its inputs.
@@ -46,29 +47,27 @@ pub(super) enum DriverRequest {
     Seed(SeedSpec, oneshot::Sender<Result<SeededRelease, SeedError>>),
 }
 
-/// Directory that is to become a release, or release file.
+/// Request to make a release from a directory, or to import a release file.
 #[derive(Clone, Debug)]
 pub struct SeedSpec {
     /// Path on this machine.
     pub source: PathBuf,
-    /// Service of the release; without it the one that `baton.toml` names.
+    /// Defaults to the service that `baton.toml` names.
     pub service: Option<ServiceName>,
-    /// Version of the release; without it one is made from the time.
+    /// Defaults to a version derived from the current time.
     pub version: Option<Version>,
     /// Commit from which the directory comes, if known.
     pub origin: Option<Origin>,
-    /// Inputs of the build that has made the directory, if any.
+    /// Inputs of the build that produced the directory, if any.
     pub build: Option<BuildRecord>,
     /// Job whose key signs the release, instead of the key of this server.
     pub job: Option<BuildJob>,
 }
 
-/// Release that was seeded.
 #[derive(Clone, Debug)]
 pub struct SeededRelease {
-    /// Signed header of the release.
     pub header: SignedHeader,
-    /// Whether this very release was already here, so that nothing was done.
+    /// Whether the identical release was already on this host, so nothing was done.
     pub already_staged: bool,
 }
 
@@ -86,16 +85,16 @@ pub enum SeedError {
         /// Message of the store.
         reason: String,
     },
-    /// An upload leaves out chunks that this host no longer has in an older release.
+    /// An upload omits chunks that it expected in an older release, and this host does not have
+    /// them.
     #[error("{0}")]
     Incomplete(String),
     /// This host has no key to sign releases.
     #[error("{}", baton_host::keys::NOT_A_PUBLISHER)]
     NotAPublisher,
-    /// The command of a job is gone.
+    /// The command that started the job has gone away without signing the release.
     #[error("the command was not there to sign the release")]
     Unsigned,
-    /// The node is shutting down.
     #[error("the node is shutting down")]
     ShuttingDown,
 }
@@ -104,34 +103,31 @@ pub enum SeedError {
 #[derive(Clone)]
 pub struct NodeHandle {
     pub(super) requests: mpsc::Sender<DriverRequest>,
-    /// Last entry of the log that the node has applied; `None` while its log may be old.
+    /// Last log entry that the node has applied, or `None` while its log may be outdated.
     pub(crate) applied: watch::Receiver<Option<LogIndex>>,
     pub(crate) data_dir: PathBuf,
     pub(super) services: Arc<Services>,
     pub(super) packing: PackTracker,
     pub(super) connectivity: Connectivity,
-    /// Whether the disk has room for the state.
     pub(crate) disk_space: crate::state_db::DiskSpace,
     pub(crate) scrub: super::ScrubHandle,
     pub(super) can_publish: bool,
     pub(super) store: Arc<Store>,
     pub(super) gates: Arc<BTreeMap<GateName, GateConfig>>,
-    /// HAProxy beside this node.
+    /// Configuration of the balancer beside this node.
     pub(crate) balancer: Arc<baton_host::config::BalancerConfig>,
 }
 
 impl NodeHandle {
-    /// Drains and stops all services, if the machine is shutting down. Otherwise they go on without the daemon.
+    /// Drains and stops all services if the machine is shutting down. Otherwise they keep running
+    /// without the daemon.
     pub async fn stop_services_at_shutdown(&self) {
         if shutdown::is_in_progress().await {
             self.services.shutdown.stop_services().await;
         }
     }
 
-    /// Carries out an operation of a person, and waits until the log has it.
-    ///
-    /// # Errors
-    /// See [`OperationError`].
+    /// Submits an operation, and waits until it is in the log.
     pub async fn submit(&self, operation: Operation) -> Result<OperationResponse, OperationError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let shutting_down = || OperationError::NoQuorum("the node is shutting down".to_owned());
@@ -140,17 +136,19 @@ impl NodeHandle {
         reply_rx.await.unwrap_or_else(|_| Err(shutting_down()))
     }
 
-    /// Gives the node an input that has no answer. A later [`Self::inspect`] sees its effect.
+    /// Sends the node an input that has no response. A later [`Self::inspect`] sees its effect.
     pub(crate) async fn feed(&self, input: Input) {
         let _ = self.requests.send(DriverRequest::Feed(input)).await;
     }
 
-    /// Ends the node, so that the daemon starts again with its present configuration. Orders and seeds under way end first.
+    /// Stops the node, so that the daemon restarts with the configuration on disk. Operations and
+    /// seeds in progress finish first.
     pub(crate) async fn reload(&self) {
         let _ = self.requests.send(DriverRequest::Reload).await;
     }
 
-    /// Runs `view` between two inputs of the node; `None` when it shuts down.
+    /// Runs `view` on the node's state between two inputs. Returns `None` if the node is shutting
+    /// down.
     pub async fn inspect<T: Send + 'static>(
         &self,
         view: impl FnOnce(&Node, Instant) -> T + Send + 'static,
@@ -163,7 +161,7 @@ impl NodeHandle {
         reply_rx.await.ok()
     }
 
-    /// Asks the leader. Returns `None` if no other node leads or the leader does not answer in time.
+    /// Returns `None` if no other node is the leader, or if the leader does not respond in time.
     pub async fn query_leader<T: DeserializeOwned>(&self, query: &impl Serialize) -> Option<T> {
         let query = serde_json::to_vec(query).ok()?;
         let response = self.send_query(
@@ -173,7 +171,8 @@ impl NodeHandle {
         serde_json::from_slice(&response.await?).ok()
     }
 
-    /// Asks a node, which may be this one. Returns `None` if that node is not connected, or does not answer `timeout` this time.
+    /// Queries a node, which may be this one. Returns `None` if that node is not connected or does
+    /// not respond in time.
     pub(crate) async fn query_node(
         &self,
         node: NodeId,
@@ -193,10 +192,8 @@ impl NodeHandle {
         tokio::time::timeout(timeout, reply_rx).await.ok()?.ok()
     }
 
-    /// Makes a release of a directory, or reads one from its file, and announces it to the mesh.
-    ///
-    /// # Errors
-    /// See [`SeedError`].
+    /// Makes a release from a directory, or imports a release file, and announces the release to
+    /// the mesh.
     pub async fn seed(&self, seed: SeedSpec) -> Result<SeededRelease, SeedError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let sent = self.requests.send(DriverRequest::Seed(seed, reply_tx)).await;
@@ -207,7 +204,7 @@ impl NodeHandle {
     /// Returns the environment of a group's service on this node.
     ///
     /// # Errors
-    /// There is no such service here, or its environment cannot be found out.
+    /// There is no such service here, or its environment cannot be determined.
     pub async fn environment(&self, group: GroupName) -> Result<ServiceEnvironment, String> {
         let instance =
             self.inspect(move |node, now| super::active_slot(node, now, &group).with_name(&group));
@@ -236,7 +233,6 @@ impl NodeHandle {
         Ok(gates::measure(config, &subject).await)
     }
 
-    /// Returns the releases on this host's disk.
     pub(crate) fn store(&self) -> Arc<Store> {
         Arc::clone(&self.store)
     }
@@ -251,7 +247,6 @@ impl NodeHandle {
         self.packing.list()
     }
 
-    /// Returns why the node has no contact with the mesh.
     pub fn connectivity(&self) -> &Connectivity {
         &self.connectivity
     }
@@ -261,7 +256,8 @@ impl NodeHandle {
         self.services.tail(group, lines as usize)
     }
 
-    /// Returns the unit that runs a group's service on this node; `None` if systemd runs no such service here.
+    /// Returns the unit that runs a group's service on this node; `None` if systemd runs no such
+    /// service here.
     pub fn unit(&self, group: &GroupName) -> Option<&UnitConfig> {
         self.services.unit(group)
     }

@@ -1,4 +1,5 @@
-//! Messages about the node in the daemon's log.
+//! Logs the node's notes (events that an admin should know of), and does the periodic checks of
+//! connectivity and disk space.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use super::Driver;
 use baton_host::config::TokenFile;
 use baton_host::{clock, keys};
 
-/// Time without a connection before the node warns, and the pause between two warnings.
+/// How long the node must be without any connection before it warns.
 pub(super) const ISOLATION_WARNING_DELAY: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -53,7 +54,8 @@ impl Driver {
         }
     }
 
-    /// Keeps room for the steps of a rollout, in which a balancer writes although it stores nothing. Otherwise fills the reserve.
+    /// During a rollout, frees disk space for its steps, because a balancer writes files even if it
+    /// stores no release. Otherwise fills the reserve.
     pub(super) fn maintain_disk_reserve(&mut self) {
         let reserve = self.resources.room.reserve();
         if self
@@ -76,7 +78,8 @@ impl Driver {
         }
     }
 
-    /// While the state cannot be written: deletes a release that nothing needs, and says each minute what is full.
+    /// While the state cannot be written, deletes an unused release and logs an error once a
+    /// minute.
     pub(super) fn handle_full_disk(&mut self) {
         let Some(text) = self.resources.room.full_disk_message() else { return };
         self.feed(Input::Store(StoreEvent::NoRoomToSeed { missing: 1 }));
@@ -86,7 +89,8 @@ impl Driver {
         }
     }
 
-    /// Logs each minute which addresses do not answer, while this node is connected to no other one.
+    /// While this node has no connection to any other node, logs the unreachable addresses once a
+    /// minute.
     pub(super) fn warn_if_isolated(&mut self) {
         let now = clock::now();
         if self.node.connected().next().is_some() {

@@ -1,4 +1,5 @@
-//! Identity of this node and its mesh, from the data directory or from a join token.
+//! Loads the identity of this node and its mesh from the data directory, or creates it from a join
+//! token.
 
 use std::path::Path;
 
@@ -16,22 +17,22 @@ use crate::restore::former_mesh_dir;
 use baton_host::config::Config;
 use baton_host::keys::{self, KeyFile, MeshFile};
 
-/// Keys and mesh of a node.
 pub(super) struct NodeIdentity {
     pub(super) key: SecretKey,
     pub(super) node: NodeId,
     pub(super) mesh: MeshFile,
-    /// Key for releases and orders, if the node has one.
+    /// Key that signs releases and operator commands, if the node has one.
     pub(super) signer: Option<Signer>,
 }
 
-/// Reads the identity, or takes the config's token and writes one.
+/// Reads the stored identity, or creates one from the token in the config.
 pub(super) fn load_or_join(config: &Config) -> Result<NodeIdentity, NodeError> {
     let dir: &Path = &config.data_dir;
     let key = keys::load_or_create(dir, KeyFile::Node)?;
     let node = NodeId(key.public());
     let token = config.token_file.as_ref().and_then(|file| file.token.as_ref());
-    // A token that was left in the configuration must not lead back to a mesh whose root key may be stolen.
+    // A token that was left in the configuration must not lead back to a mesh whose root key may be
+    // stolen.
     let token =
         config.token.as_ref().or(token).filter(|it| !former_mesh_dir(dir, it.mesh).exists());
     let mesh = match (MeshFile::load(dir, node)?, token) {
@@ -50,8 +51,8 @@ pub(super) fn load_or_join(config: &Config) -> Result<NodeIdentity, NodeError> {
     Ok(NodeIdentity { key, node, mesh, signer })
 }
 
-/// Returns whether the token of the config replaces the one that the node has tried so far. The token that
-/// expires later was made later.
+/// Returns whether the token in the config replaces the one that the node has tried so far. A token
+/// that expires later counts as newer.
 fn is_newer(token: &JoinToken, tried: &MeshFile) -> bool {
     let end = chain::verify(tried.mesh, &tried.certificate).map_or(UnixTime(0), |it| it.expires);
     !tried.admitted && token.verified_grant().is_ok_and(|terms| terms.expires > end)

@@ -1,20 +1,20 @@
-//! Addresses at which other machines reach this one.
+//! Finds the addresses at which other machines can reach this one.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use baton_mesh::membership::NodeAddress;
 use if_addrs::IfOperStatus;
 
-/// Addresses that a node advertises: as many as the mesh takes of a member.
+/// Number of addresses that a node advertises: as many as the mesh accepts per member.
 const ADDRESSES_MAX: usize = 4;
 
-/// Name prefixes of the bridges that container engines and hypervisors create. Such a bridge has the same
-/// address on every host, so another host would reach itself there.
+/// Name prefixes of the bridges that container engines and hypervisors create. Such a bridge has
+/// the same address on every host, so another host would reach itself there.
 const HOST_ONLY_INTERFACES: [&str; 7] =
     ["docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr"];
 
-/// Returns where to listen for `address`. `[::]` stands for every address, IPv4 ones included, as it does for
-/// most servers on Linux; libp2p needs one socket for each of the two. The kernel may be without IPv6.
+/// Returns the sockets to bind for `address`. As with most servers on Linux, `[::]` means all
+/// addresses including IPv4, but libp2p needs one socket per family. The kernel may lack IPv6.
 pub(super) fn listen_addresses(address: SocketAddr) -> Vec<SocketAddr> {
     if address.is_ipv4() || !address.ip().is_unspecified() {
         return vec![address];
@@ -26,8 +26,8 @@ pub(super) fn listen_addresses(address: SocketAddr) -> Vec<SocketAddr> {
     }
 }
 
-/// Returns where others reach a node that listens on `listening`, the most likely address first. Loopback
-/// addresses are used only on a machine that has no others.
+/// Returns where others reach a node that listens on `listening`, the most likely address first.
+/// Loopback addresses are used only on a machine that has no others.
 pub(super) fn discover(listening: &[SocketAddr], bootstrap: &[NodeAddress]) -> Vec<NodeAddress> {
     let mut candidates: Vec<_> = routed_addresses(bootstrap).chain(interface_addresses()).collect();
     candidates.retain(|ip| !ip.is_loopback());
@@ -40,7 +40,8 @@ pub(super) fn is_loopback(address: &NodeAddress) -> bool {
     address.as_str().parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
 }
 
-/// Returns whether a connection to `address` leads to a daemon that listens on `listening` on this machine.
+/// Returns whether a connection to `address` leads to a daemon that listens on `listening` on this
+/// machine.
 pub(super) fn is_listened_on(address: SocketAddr, listening: &[SocketAddr]) -> bool {
     // Only an address of this machine can be bound.
     listening.iter().any(|it| it.port() == address.port())
@@ -66,13 +67,14 @@ fn choose(listening: &[SocketAddr], candidates: &[IpAddr]) -> Vec<NodeAddress> {
     texts.filter_map(|text| text.parse().ok()).collect()
 }
 
-/// Returns own addresses from which this machine reaches the bootstrap nodes and the rest of the world.
-/// Connecting a datagram socket sends nothing: it only asks the routing table. The last two targets are in
-/// networks that are reserved for documentation (RFC 5737, RFC 3849).
+/// Returns the local addresses from which this machine reaches the bootstrap nodes and the
+/// internet. Connecting a datagram socket sends nothing: it only consults the routing table. The
+/// last two targets are in networks that are reserved for documentation (RFC 5737, RFC 3849).
 fn routed_addresses(bootstrap: &[NodeAddress]) -> impl Iterator<Item = IpAddr> {
     let targets =
         bootstrap.iter().map(NodeAddress::as_str).chain(["192.0.2.1:9", "[2001:db8::1]:9"]);
-    // Names are not resolved, as that may take long and the interfaces tell the rest.
+    // Host names are not resolved: that may be slow, and the interfaces provide the remaining
+    // addresses.
     targets.filter_map(|target| {
         let target: SocketAddr = target.parse().ok()?;
         let any: IpAddr = match target {

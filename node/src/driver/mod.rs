@@ -1,10 +1,8 @@
-//! Loop of a node. Turns events into inputs of the [`Node`] and its outputs into I/O. Decides nothing.
+//! The node's event loop. It turns events into inputs of the [`Node`] state machine, and performs
+//! the I/O that the node's outputs request. It makes no decisions itself.
 //!
-//! * `identity`, `beginning`, `local_addresses`: keys, first state and addresses of a node that starts; `whereabouts`: its later ones, and its copies
-//! * `network`, `uploads`, `storage`, `seeding`: events of the network, outgoing chunks, releases on the disk, and new ones; `scrub`: finds corruption
-//! * `requests`, `queries`: requests from the rest of the daemon, and questions between nodes
-//! * `work`: tasks, jobs, and the end of a removed group
-//! * [`NodeHandle`]: interface for the rest of the daemon
+//! Each submodule handles one kind of input or output. The rest of the daemon talks to the loop
+//! through [`NodeHandle`].
 
 mod address_watch;
 mod background;
@@ -83,32 +81,31 @@ use startup::StartedNode;
 use storage::StoreResult;
 use uploads::{Upload, Uploads};
 
-/// Requests from the API that may wait.
+/// Capacity of the queue of API requests.
 const REQUESTS_MAX: usize = 64;
 
-/// Events of services that may wait.
+/// Capacity of the queue of service events.
 const SERVICE_EVENTS_MAX: usize = 1024;
 
-/// Balancer readings that may wait. More would only be older.
+/// Capacity of the queue of balancer samples. A longer queue would only hold older samples.
 const BALANCER_SAMPLES_MAX: usize = 4;
 
-/// Results of gates and visits that may wait.
+/// Capacity of the queue for results of gates and visits.
 const GATE_RESULTS_MAX: usize = 16;
 
-/// Results of tasks and other work that may wait.
+/// Capacity of the queue for results of tasks and other background work.
 const RESULTS_MAX: usize = 16;
 
-/// Events of a transfer that are handled before the loop looks at its other sources again.
+/// Transfer events that are handled in a row before the loop polls its other sources again.
 const EVENT_BATCH_MAX: usize = 32;
 
-/// Pause between two returns of unused memory to the system.
+/// How often unused memory is returned to the system.
 const MEMORY_TRIM_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Starts a node. Without systemd, `shim` runs its services. Returns its handle, and a future that must be polled. When
-/// that is dropped the node ends, and its services go on.
+/// Starts a node. Without systemd, `shim` runs its services.
 ///
-/// # Errors
-/// The node cannot start; see [`NodeError`].
+/// Returns the node's handle and a future that must be polled. Dropping the future stops the node,
+/// but its services keep running.
 pub async fn start(
     config: Config,
     shim: ShimCommand,
@@ -247,7 +244,7 @@ async fn listen_for_agent_checks(config: &Config) -> Result<Option<Arc<AgentChec
     Ok(Some(Arc::new(bound)))
 }
 
-/// Starts to read the balancer beside this node, if there is one.
+/// Starts polling the balancer beside this node, if there is one.
 fn watch_balancer(
     config: &BalancerConfig,
     data_dir: &std::path::Path,
@@ -270,13 +267,13 @@ fn watch_balancer(
         )?;
     }
     if !config.nginx.is_empty() {
-        // Each look at nginx is also a health check of its servers, so these keep their pace.
+        // Each poll of nginx is also a health check of its servers, so these polls are never sped
+        // up.
         balancer::watch(NginxController::new(data_dir, &config.nginx), sample_tx, Arc::default())?;
     }
     Ok(samples)
 }
 
-/// Sources of inputs.
 struct InputChannels {
     synced: mpsc::UnboundedReceiver<WriteToken>,
     events: mpsc::Receiver<NetEvent>,
@@ -289,7 +286,7 @@ struct InputChannels {
     requests: mpsc::Receiver<DriverRequest>,
 }
 
-/// Resources for carrying out outputs.
+/// What the loop needs to execute the node's outputs.
 struct Resources {
     store: Arc<Store>,
     services: Arc<Services>,
@@ -300,15 +297,15 @@ struct Resources {
     query_handler: QueryHandler,
 }
 
-/// State of the node's loop.
+/// State of the node's event loop.
 struct Driver {
     config: Config,
     node: Node,
     resources: Resources,
     batches: mpsc::UnboundedSender<WriteBatch>,
     store_commands: mpsc::UnboundedSender<StoreCommand>,
-    /// Queues of actions. A group that the config no longer has is missing: the node is about to leave it, and nothing may
-    /// happen to its service.
+    /// The action queue of each instance. A group that was removed from the config has no entry:
+    /// the node is about to leave it, and its service must not be touched.
     instances: BTreeMap<InstanceName, Instance>,
     service_tx: mpsc::Sender<(InstanceName, ServiceEvent)>,
     result_tx: mpsc::Sender<Input>,
@@ -316,24 +313,25 @@ struct Driver {
     seeds: seeding::SeedTasks,
     operations: PendingOperations,
     uploads: Uploads,
-    /// Roster for whose addresses connection slots are reserved.
+    /// The roster for whose addresses connection slots are reserved.
     reserved_roster: Arc<Roster>,
     queries: PendingQueries,
-    /// Time of the next warning that this node reaches no other node.
+    /// When to warn next that this node reaches no other node.
     isolation_warn_at: Instant,
-    /// Time of the next warning that the disk is full.
+    /// When to warn next that the disk is full.
     disk_warn_at: Instant,
-    /// Time from which the reserve is filled again.
+    /// Earliest time at which the disk reserve is filled again.
     fill_reserve_at: Instant,
     /// Addresses at which others reach this node.
     addresses: watch::Sender<Vec<NodeAddress>>,
-    /// Whether the machine boots, and the units of the services wait for this daemon.
+    /// Whether the machine is booting, and the services' units wait for this daemon.
     awaits_boot: bool,
-    /// Whether the node has asked for a new daemon.
+    /// Whether the node has requested a restart of the daemon.
     must_restart: bool,
-    /// Whether the daemon starts again for a new configuration, as soon as nobody waits for it.
+    /// Whether the daemon restarts with a new configuration as soon as no request is in progress.
     is_reload_pending: bool,
-    /// Signal for the reader of HAProxy, and the last entry of the log for which it was considered.
+    /// Wakes the HAProxy poller early. The next field holds the last log entry for which that was
+    /// considered.
     poll_haproxy_now: Arc<Notify>,
     permits_checked_at: LogIndex,
     /// Sender of [`NodeHandle::applied`].
@@ -376,7 +374,8 @@ impl Driver {
                                 Some(token) => self.feed(Input::Persisted(token)),
                                 None => return Err(state_write_error()),
                             },
-                            // The sources of reports come first. They have few events, and a transfer has thousands a second.
+                            // The sources that feed reports come first. They have few events, while
+                            // a transfer has thousands a second.
                             Some((instance, event)) = from.services.recv() => {
                                 self.feed(Input::Service(instance, event));
                             }
@@ -419,7 +418,7 @@ impl Driver {
         Err(NodeError::RestartAfterRestore)
     }
 
-    /// Returns the memory that the last transfers have used, unless one is under way.
+    /// Returns the memory of finished transfers to the system, unless a transfer is in progress.
     fn trim_memory(&mut self) {
         if self.seeds.is_idle()
             && self.node.agent().release_manager().fetching().next().is_none()
@@ -435,7 +434,8 @@ impl Driver {
         self.applied_tx.send_if_modified(|current| std::mem::replace(current, applied) != applied);
     }
 
-    /// Has HAProxy read more often when the log grows while a permit has begun, because a drain may wait for the readings.
+    /// Polls HAProxy early whenever the log grows while a permit is in use, because a drain may be
+    /// waiting for the samples.
     fn speed_up_haproxy_polls(&mut self) {
         let cluster = self.node.cluster();
         if std::mem::replace(&mut self.permits_checked_at, cluster.applied()) != cluster.applied()
@@ -479,7 +479,6 @@ impl Driver {
         Ok(())
     }
 
-    /// Tells the node which releases are already staged.
     fn report_staged_releases(&mut self) {
         let mut found = Vec::new();
         for staged in self.resources.store.list() {
@@ -579,12 +578,12 @@ impl Driver {
     }
 }
 
-/// Returns an event, and some that wait behind it.
+/// Returns `first` and the events queued behind it, at most `EVENT_BATCH_MAX` in all.
 fn batch_with_queued<T>(first: T, queue: &mut mpsc::Receiver<T>) -> impl Iterator<Item = T> {
     std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok())).take(EVENT_BATCH_MAX)
 }
 
-/// Returns the slot whose instance gets the users of a group.
+/// Returns the slot whose instance receives a group's traffic.
 fn active_slot(node: &Node, now: Instant, group: &GroupName) -> Slot {
     node.agent().report(now).services.get(group).map(|it| it.slot).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Events of the network, as inputs for the node.
+//! Translates network events into inputs for the node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

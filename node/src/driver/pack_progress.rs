@@ -1,4 +1,4 @@
-//! Progress of the seeds under way.
+//! Tracks the progress of directories that are being packed into releases.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

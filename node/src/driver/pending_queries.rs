@@ -1,12 +1,12 @@
-//! Queries that this node has sent to the leader for a person.
+//! Matches responses from other nodes to the queries that this node has sent.
 
 use std::collections::BTreeMap;
 
 use baton_base::id::NodeId;
 use tokio::sync::oneshot;
 
-/// Queries without an answer. Each new query drops those that nobody waits for any more, so there are never
-/// more than the API has requests.
+/// Each new query drops the queries that nobody waits for any more, so there are never more queries
+/// than API requests.
 #[derive(Default)]
 pub(super) struct PendingQueries {
     last_number: u64,
@@ -14,7 +14,7 @@ pub(super) struct PendingQueries {
 }
 
 impl PendingQueries {
-    /// Remembers who waits for an answer of `leader`, and returns the number of the query.
+    /// Records who waits for the response, and returns the number of the query.
     pub(super) fn register(&mut self, leader: NodeId, reply_tx: oneshot::Sender<Vec<u8>>) -> u64 {
         self.waiting.retain(|_, (_, reply_tx)| !reply_tx.is_closed());
         self.last_number += 1;
@@ -22,7 +22,7 @@ impl PendingQueries {
         self.last_number
     }
 
-    /// Delivers an answer, if it comes from the node that was asked.
+    /// Delivers a response, if it comes from the node that was queried.
     pub(super) fn complete(&mut self, from: NodeId, number: u64, response: Vec<u8>) {
         if self.waiting.get(&number).is_some_and(|(queried, _)| *queried == from)
             && let Some((_, reply_tx)) = self.waiting.remove(&number)

@@ -1,14 +1,14 @@
-//! Chunks that were sent last. The first receiver of a chunk sends it to all its neighbors, and reads and hashes it only once.
+//! Cache of recently sent chunks. The first receiver of a chunk forwards it to all its neighbors,
+//! and with this cache reads and hashes it only once.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use baton_mesh::swarm::ObjectId;
 
-/// Number of chunks that are kept.
 const CHUNKS_MAX: usize = 16;
 
-/// Size of the largest chunk that is kept: that of a release of up to 64 GiB.
+/// Largest chunk that is cached. This is the chunk size of releases of up to 64 GiB.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
 type Chunk = (ObjectId, u32, Arc<Vec<u8>>);

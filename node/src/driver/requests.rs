@@ -1,4 +1,4 @@
-//! Requests from inside the daemon, and queries between a node and the leader.
+//! Handles requests from the rest of the daemon, and queries between nodes.
 
 use std::collections::BTreeMap;
 
@@ -15,23 +15,23 @@ use super::Driver;
 use super::handle::DriverRequest;
 use baton_host::clock;
 
-/// Largest answer to another node's query in bytes: a control frame less its header.
+/// A control frame minus its header.
 const QUERY_RESPONSE_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX - 64;
 
-/// Function that answers a query of another node, or of this one. The query comes with its sender.
+/// Responds to a query from any node, including this one. The first argument is the sender and the
+/// query.
 pub type QueryHandler = Box<dyn FnMut((NodeId, &[u8]), &Node, Instant) -> QueryReply + Send + Sync>;
 
-/// Reply to a query.
 pub enum QueryReply {
-    /// The answer is at hand. An empty one says that this node has none.
+    /// The response is ready. An empty response means that this node has none.
     Now(Vec<u8>),
-    /// The answer needs I/O, which must not hold up the node.
+    /// The response needs I/O, which must not block the node.
     Later(BoxFuture<'static, Vec<u8>>),
-    /// The node is too busy to answer.
+    /// The node is too busy to respond.
     Never,
 }
 
-/// Operations of people that the mesh has not answered yet.
+/// Submitted operations that still wait for the mesh's response.
 #[derive(Default)]
 pub(super) struct PendingOperations {
     last_id: RequestId,
@@ -39,7 +39,7 @@ pub(super) struct PendingOperations {
 }
 
 impl PendingOperations {
-    /// Remembers who waits for an answer, and returns the id of the request.
+    /// Records who waits for the response, and returns the id of the request.
     fn add(
         &mut self,
         response: oneshot::Sender<Result<OperationResponse, OperationError>>,
@@ -49,12 +49,10 @@ impl PendingOperations {
         self.last_id
     }
 
-    /// Returns whether nobody waits for an answer.
     pub(super) fn is_idle(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// Delivers the answer to a request.
     pub(super) fn complete(
         &mut self,
         request: RequestId,
@@ -87,14 +85,15 @@ impl Driver {
         }
     }
 
-    /// Forwards a question to the leader. If no other node leads, the answer's sender is dropped.
+    /// Forwards a query to the leader. If no other node is the leader, the reply channel is
+    /// dropped.
     fn query_leader(&mut self, query: Vec<u8>, response: oneshot::Sender<Vec<u8>>) {
         if let Some(leader) = self.node.leader() {
             self.query_node(leader, query, response);
         }
     }
 
-    /// Asks another node. If that node is not connected, the answer's sender is dropped.
+    /// Sends a query to another node. If that node is not connected, the reply channel is dropped.
     fn query_node(&mut self, node: NodeId, query: Vec<u8>, response: oneshot::Sender<Vec<u8>>) {
         if self.node.connected().any(|it| it == node) {
             let number = self.queries.register(node, response);
@@ -105,7 +104,8 @@ impl Driver {
     pub(super) fn handle_query(&mut self, from: NodeId, number: u64, query: &[u8]) {
         let net = self.resources.net.clone();
         self.reply(from, query, move |mut response| {
-            // An answer too long for a frame is left out. The other node then uses its own view.
+            // A response that does not fit into a frame is sent empty. The other node then uses its
+            // local view.
             if response.len() > QUERY_RESPONSE_BYTES_MAX {
                 response.clear();
             }

@@ -1,5 +1,5 @@
-//! Thread that slowly reads the stored files again. The check before a start trusts their earlier
-//! hashes, so nothing else would notice a faulty disk.
+//! The scrub: a thread that slowly rereads the stored files to find corruption. The check before a
+//! service starts trusts earlier hashes, so nothing else would notice a faulty disk.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,29 +19,30 @@ use baton_service::services::Services;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-/// Pause before the first pass, which leaves the disk to services that start after a boot.
+/// Leaves the disk to the services that start after a boot.
 const FIRST_PASS_DELAY: Duration = Duration::from_secs(600);
 
-/// Pause between the end of a pass and the next one.
+/// Measured from the end of one pass to the start of the next.
 const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Highest rate. A small cloud disk delivers about thirty times as much.
+/// A small cloud disk delivers about thirty times as much.
 const BYTES_PER_SECOND_MAX: u64 = 4 * 1024 * 1024;
 
-/// Size that a smaller read counts as. This also limits the reads, to 128 a second.
+/// A smaller read counts as this size, which also limits reads to 128 a second.
 const READ_BYTES_MIN: u64 = 32 * 1024;
 
-/// File in the data directory with the report, so that a restart of the daemon ends no problem.
+/// File in the data directory that stores the report, so that a restart of the daemon does not
+/// clear its problems.
 const REPORT_FILE: &str = "scrub.json";
 
-/// Differences that the last pass has left alone.
+/// Differences that the last pass found and did not repair.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct ScrubReport {
     store: Vec<ModifiedFiles>,
     directories: BTreeMap<GroupName, ModifiedFiles>,
 }
 
-/// Handle of the thread, which ends with the last handle.
+/// The thread exits when the last handle is dropped.
 #[derive(Clone)]
 pub(crate) struct ScrubHandle {
     report: Arc<Mutex<ScrubReport>>,
@@ -72,13 +73,14 @@ impl ScrubHandle {
         Ok(Self { report, wake })
     }
 
-    /// Begins a pass now, or after the present one.
+    /// Starts a pass at once, or after the current one.
     pub(crate) fn request_pass(&self) {
-        // The queue is full if a pass is asked for already.
+        // A full queue means that a pass is already requested.
         let _ = self.wake.try_send(());
     }
 
-    /// Returns one file that still differs for the store, and one for each group's directory. Blocks.
+    /// Returns one file that still differs for the store, and one for each group's directory.
+    /// Blocks.
     pub(crate) fn differing_files(&self) -> Vec<(Option<GroupName>, PathBuf)> {
         let first = |group: Option<&GroupName>, differences: &ModifiedFiles| {
             Some((group.cloned(), differences.first_remaining()?))
@@ -99,7 +101,8 @@ struct Scrubber {
 }
 
 impl Scrubber {
-    /// Returns `None` if the node has ended. The directories come first, because users get their files.
+    /// Returns `None` if the node has stopped. The service directories come first, because their
+    /// files are served to users.
     fn run_pass(&self) -> Option<()> {
         let pace = &mut |bytes: u64| {
             let micros = bytes.max(READ_BYTES_MIN) * 1_000_000 / BYTES_PER_SECOND_MAX;

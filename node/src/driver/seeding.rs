@@ -1,4 +1,5 @@
-//! Seeds: directories are packed into releases, and release files are read, beside the node's loop.
+//! Seeding adds a release to the mesh, by packing a directory or by importing a release file. The
+//! work runs on blocking threads, outside the node's loop.
 
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
@@ -32,20 +33,19 @@ use baton_host::store::{
 use baton_host::versions;
 use baton_service::container::ContainerEngines;
 
-/// How long a seed waits for the removal of an older release. Then it tries again in any case.
+/// How long a seed waits for an older release to be removed. After that it retries anyway.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Pause between two looks at the free space.
 const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// News of a seed for the node's loop.
+/// Event that a running seed sends to the node's loop.
 pub(super) enum SeedEvent {
-    /// A portion or the release is offered, or that has failed.
+    /// A portion or the whole release is offered, or the offer has failed.
     Store(StoreEvent),
     Finished(SeedOutcome),
 }
 
-/// Result of one seed, and its requester.
+/// Result of one seed, with the request and its reply channel.
 pub(super) struct SeedOutcome {
     pub(super) result: Result<SeededRelease, SeedError>,
     pub(super) seed: SeedSpec,
@@ -58,7 +58,7 @@ impl SeedOutcome {
     }
 }
 
-/// News of the seeds under way.
+/// Starts seeds, and receives their events.
 pub(super) struct SeedTasks {
     event_tx: mpsc::UnboundedSender<SeedEvent>,
     event_rx: mpsc::UnboundedReceiver<SeedEvent>,
@@ -66,13 +66,14 @@ pub(super) struct SeedTasks {
 }
 
 impl SeedTasks {
-    /// Returns whether no release is in the making.
+    /// Returns whether no directory is being packed.
     pub(super) fn is_idle(&self) -> bool {
         self.packing.list().is_empty()
     }
 
     pub(super) fn new(packing: PackTracker) -> Self {
-        // All news belongs to a request of the API, so the number of requests and the quota of portions limit the queue.
+        // Every event belongs to an API request, so the number of requests and the portion quota
+        // bound the queue.
         let (events, event_rx) = mpsc::unbounded_channel();
         Self { event_tx: events, event_rx, packing }
     }
@@ -81,7 +82,7 @@ impl SeedTasks {
         self.event_rx.recv().await
     }
 
-    /// Starts a seed, once as many bytes are free on the disk as `required_free_bytes` says.
+    /// Starts a seed once `required_free_bytes` bytes are free on the disk.
     fn start(
         &self,
         context: SeedContext,
@@ -137,8 +138,8 @@ impl Driver {
         self.seeds.start(context, seed, reply_tx, required_free_bytes);
     }
 
-    /// Asks for the removal of a release that is only kept for rollbacks, for example. Returns whether one was
-    /// removed.
+    /// Asks the node to remove an expendable release, such as one that is kept only for rollbacks.
+    /// Returns whether one was removed.
     fn make_room(&mut self, missing: u64) -> bool {
         let releases = |node: &Node| node.agent().release_manager().releases().count();
         let before = releases(&self.node);
@@ -184,7 +185,8 @@ impl Driver {
     }
 }
 
-/// Parts of the node's state that packing and importing need beside the node's loop.
+/// Copy of the node state that packing and importing need, because they run outside the node's
+/// loop.
 struct SeedContext {
     store: Arc<Store>,
     publisher: Option<Arc<Signer>>,
@@ -200,7 +202,8 @@ struct SeedContext {
 }
 
 impl SeedContext {
-    /// Waits while the store removes a release. Otherwise the next attempt would ask for the removal of one more.
+    /// Waits while the store removes a release. Otherwise the next attempt would ask for the
+    /// removal of one more.
     fn wait_for_free_space(&self, required_free_bytes: u64) {
         let until = Instant::now() + REMOVAL_TIMEOUT;
         let is_free = || self.store.free_bytes().is_ok_and(|free| free >= required_free_bytes);
@@ -213,7 +216,7 @@ impl SeedContext {
         self.has_converted || self.units.iter().any(UnitConfig::is_adopted)
     }
 
-    /// Refuses a release that some servers may be unable to read.
+    /// Rejects a release that some servers may be unable to read.
     fn check_level(&self, signed: &SignedHeader) -> Result<(), SeedError> {
         let (needed, current) = (Level::for_frame(&signed.bytes), self.level);
         if needed <= current {
@@ -242,14 +245,16 @@ impl SeedContext {
             sequence: highest.unwrap_or_default().next(),
             expires: None,
             origin: seed.origin.clone(),
-            // Older daemons could not read the header. Without the record, a build with variables is never reused.
+            // Older daemons could not read the header. Without the record, a build with variables
+            // is never reused.
             build: seed.build.clone().filter(|_| self.level >= Level::FIFTH),
             except: local.flat_map(|unit| unit.persist.clone()).collect(),
             known: self.known_releases.clone(),
         })
     }
 
-    /// Makes a release that the key of a job signs. Nothing is offered before that.
+    /// Makes a release that is signed with a job's key. Nothing is offered to other nodes before it
+    /// is signed.
     fn pack_for_job(
         &self,
         seed: &SeedSpec,
@@ -326,7 +331,7 @@ impl SeedContext {
         });
         end_portions();
         if packed.is_err() && portioned.get().is_some() {
-            // The open files would keep their room on the disk from the next attempt.
+            // The open files would occupy disk space that the next attempt needs.
             self.store.discard_portions(portioned.get());
         }
         // Another seed of the same files may have succeeded.
@@ -350,7 +355,8 @@ impl SeedContext {
         Ok(SeededRelease { header, already_staged: packed.was_staged })
     }
 
-    /// Reads a release that was signed elsewhere. Only one that the mesh trusts is written to the disk.
+    /// Imports a release that was signed elsewhere. It is written to disk only if the mesh trusts
+    /// it.
     fn import(&self, seed: &SeedSpec) -> Result<SeededRelease, SeedError> {
         let path = seed.source.display();
         if seed.service.is_some() || seed.version.is_some() {

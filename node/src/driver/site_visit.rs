@@ -1,5 +1,8 @@
-//! Visits of the real site in a rollout, in the background. The balancer chooses the server, so the front page is asked for until each
-//! release has answered.
+//! Visits the live site through its balancer during a rollout, in the background.
+//!
+//! The balancer chooses the server, so the front page is requested until both the old and the new
+//! release have responded. A tour is one pass over the page and its files, and a stop is one
+//! request in a tour.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,14 +22,14 @@ use baton_balancer::nginx::VisitLog;
 use baton_balancer::site_frontend::{self, FrontendLookup, SiteFrontend, VisitTracking};
 use baton_service::visit::VisitClient;
 
-/// Requests for the front page in search of both releases: for each instance, and in all.
+/// Limits on the front page requests that try to reach both releases.
 const ATTEMPTS_PER_INSTANCE: usize = 4;
 const ATTEMPTS_MAX: usize = 40;
 
-/// Tours of a visit that cannot tell the releases apart.
+/// Number of tours if the visit cannot tell which release has responded.
 const BLIND_TOURS: usize = 4;
 
-/// Time that nginx gets to log a request after its answer.
+/// Time that nginx gets to log a request after responding.
 const ACCESS_LOG_DELAY: Duration = Duration::from_millis(40);
 
 struct SiteVisitTask {
@@ -36,7 +39,6 @@ struct SiteVisitTask {
 }
 
 impl Driver {
-    /// Visits the site in front of a group.
     pub(super) fn visit_site(&self, group: GroupName, request: SiteVisitRequest) {
         let (data_dir, name, gate_tx) =
             (self.config.data_dir.clone(), group.clone(), self.gate_tx.clone());
@@ -99,7 +101,8 @@ impl SiteVisitTask {
         }
         if visit.tours.is_empty() && self.request.takes_any {
             for number in 0..BLIND_TOURS {
-                // Servers take turns, so tours of equal length could all begin at the same one.
+                // The balancer rotates through its servers, so tours of equal length could all
+                // start at the same server.
                 if number % 2 == 1 {
                     self.visitor.open(ResourceKind::Page, &self.frontend.path).await;
                 }
@@ -123,7 +126,7 @@ impl SiteVisitTask {
                 self.traced(self.visitor.open(ResourceKind::Page, &self.frontend.path)).await;
             let Some(responders) = responders else { continue };
             let is_new = |side: &ServingRelease| visit.tours.iter().all(|(known, _)| known != side);
-            // nginx may have tried both releases. Redirects that end in a loop may have met both.
+            // nginx may have tried both releases, and a redirect loop may have reached both.
             let Some(side) = self.side_of(responders.iter()).filter(is_new) else {
                 if matches!(page.resource.answer, VisitResponse::Silence(_))
                     && responders.is_empty()
@@ -134,7 +137,8 @@ impl SiteVisitTask {
             };
             let (mut stops, responders) = self.traced(self.visitor.fetch_assets(vec![page])).await;
             let Some(responders) = responders else { continue };
-            // The other release need not have the files of this one.
+            // The other release may not have this release's files, so ignore the files that it
+            // served.
             stops.retain(|stop| {
                 stop.kind == ResourceKind::Page
                     || self
@@ -148,7 +152,7 @@ impl SiteVisitTask {
         }
     }
 
-    /// Returns the release that has given all these answers.
+    /// Returns the release that has served all of these requests, if a single one has.
     fn side_of<'a>(
         &self,
         responders: impl Iterator<Item = &'a (String, SocketAddr)>,
@@ -161,7 +165,8 @@ impl SiteVisitTask {
             .map(|(side, _)| *side)
     }
 
-    /// Makes requests, and also returns which servers have answered them, if the log tells.
+    /// Runs `requests`, and also returns which servers responded to them, if nginx's log shows
+    /// that.
     async fn traced<T>(
         &self,
         requests: impl Future<Output = T>,

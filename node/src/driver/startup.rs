@@ -1,4 +1,5 @@
-//! Start of a node: as the founder of a mesh, once, or from the state on its disk.
+//! Creates the [`Node`] at startup: by founding a mesh, which happens once, or from the state on
+//! disk.
 
 use std::path::Path;
 
@@ -21,10 +22,9 @@ use baton_host::keys::{self, KeyFile};
 use baton_net::NetHandle;
 use baton_service::directory::persist;
 
-/// Node that has started.
 pub(super) struct StartedNode {
     pub(super) node: Node,
-    /// Whether the node founds its mesh now. Recorded with its first batch.
+    /// Whether this start founds the mesh. That is recorded once the first batch is stored.
     pub(super) is_founding: bool,
 }
 
@@ -59,8 +59,8 @@ pub(super) fn start_node(
     Ok(StartedNode { node, is_founding })
 }
 
-/// Returns whether the node is to found its mesh. A founder without its state must not: it would begin a second
-/// log of the same mesh, and move services by it beside the first.
+/// Returns whether the node should found its mesh. A founder that has lost its state must not: it
+/// would start a second log for the same mesh, and both logs would control services.
 fn should_found(
     data_dir: &Path,
     identity: &NodeIdentity,
@@ -74,7 +74,7 @@ fn should_found(
         (true, true) => Err(NodeError::StateGone(data_dir.to_owned())),
         (true, false) => Ok(true),
         (false, true) => Ok(false),
-        // The daemon ended between its first batch and the mark.
+        // The daemon stopped after storing its first batch, but before writing the marker file.
         (false, false) => {
             keys::mark_founded(data_dir)?;
             Ok(false)
@@ -133,11 +133,12 @@ fn node_config(
     })
 }
 
-/// Returns the ports for a balancer. The variable `port` holds the service's own.
+/// Returns the ports that a balancer needs. The variable `port` holds the port of the service.
 fn ports(config: &Config, name: &GroupName, group: &GroupConfig) -> Ports {
     let configured = group.vars.get("port");
     let service = configured.and_then(|port| port.parse().ok());
-    // A release may use the variable for something else, such as `:8000`, so the daemon starts nevertheless.
+    // A release may use the variable for something else, such as `:8000`, so this is only a
+    // warning.
     if let (Some(port), None) = (configured, service) {
         tracing::warn!(
             group = %name,

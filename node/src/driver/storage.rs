@@ -1,4 +1,5 @@
-//! Thread that carries out the node's commands on the store, one after the other, and reports the results.
+//! The store thread: it executes the node's store commands and writes incoming chunks, one at a
+//! time, and reports the results.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,37 +17,44 @@ use baton_host::store::{BeginOutcome, Store};
 use baton_net::{BulkEvent, BulkFrame};
 use baton_service::container::ContainerEngines;
 
-/// Results that may wait for the node's loop. Beyond that the store waits, and with it the network.
+/// Capacity of the result queue to the node's loop. When it is full the store blocks, which also
+/// slows the network.
 const RESULTS_MAX: usize = 256;
 
-/// Bytes up to which waiting chunks are written before the loop is woken with their results.
+/// Queued chunks are written up to this many bytes before the loop is woken with their results.
 const WRITE_BATCH_BYTES: usize = 512 * 1024;
 
-/// Result of the store's work.
 #[derive(Debug)]
 pub(super) enum StoreResult {
     /// A command is done.
     Event(StoreEvent),
-    /// A chunk is written.
-    ChunkWritten { from: NodeId, object: ObjectId, index: u32 },
+    ChunkWritten {
+        from: NodeId,
+        object: ObjectId,
+        index: u32,
+    },
     /// A chunk does not match its hash.
-    Corrupt { from: NodeId, object: ObjectId, index: u32 },
+    Corrupt {
+        from: NodeId,
+        object: ObjectId,
+        index: u32,
+    },
 }
 
-/// Task for the store.
 enum StoreJob {
     Command(StoreCommand),
     Chunk(BulkEvent),
 }
 
-/// Starts the thread that does all writing, in order. Returns the channels for its commands and its results.
+/// Starts the thread that does all writing, in order. Returns the channels for its commands and its
+/// results.
 pub(super) fn start(
     store: Arc<Store>,
     engines: ContainerEngines,
     mut chunks: mpsc::Receiver<BulkEvent>,
 ) -> std::io::Result<(mpsc::UnboundedSender<StoreCommand>, mpsc::Receiver<StoreResult>)> {
-    // Each release has at most one command under way, which limits the queue. The loop must never wait for the
-    // store, which may itself wait for the loop.
+    // Each release has at most one command in progress, which bounds the queue. The loop must never
+    // wait for the store, because the store may be waiting for the loop.
     let (commands, mut command_rx) = mpsc::unbounded_channel::<StoreCommand>();
     let (result_tx, stored) = mpsc::channel(RESULTS_MAX);
     let checks = start_checker(Arc::clone(&store), result_tx.clone())?;
@@ -67,7 +75,8 @@ pub(super) fn start(
     Ok((commands, stored))
 }
 
-/// Waits for the next task. Commands and chunks can be taken in any order, because `Seal` is only sent after the last chunk was written.
+/// Waits for the next job. Commands and chunks can be taken in any order, because `Seal` is only
+/// sent after the last chunk was written.
 async fn next_job(
     commands: &mut mpsc::UnboundedReceiver<StoreCommand>,
     chunks: &mut mpsc::Receiver<BulkEvent>,
@@ -97,7 +106,7 @@ fn start_checker(
     Ok(checks)
 }
 
-/// Checks a release, and describes its damage.
+/// Checks a release. Returns a description of its damage, or `None` if it is intact.
 pub(super) fn find_damage(store: &Store, release: ReleaseId, scope: CheckScope) -> Option<String> {
     let damaged = match scope {
         CheckScope::All => store.check(release),
@@ -173,7 +182,8 @@ fn apply(
     Some(StoreResult::Event(result.unwrap_or_else(|error| failure_event(release, &error))))
 }
 
-/// Removes releases. Another thread deletes their files, so that the next release does not wait for that.
+/// Removes releases. Another thread deletes their files, so that the next release does not wait for
+/// that.
 fn retire(store: &Arc<Store>, keep: &BTreeSet<ReleaseId>) {
     let warn = |error: &StoreError| tracing::warn!(%error, "removing releases");
     if !store.retire(keep).inspect_err(warn).is_ok_and(|it| it.is_empty()) {
@@ -214,7 +224,7 @@ fn prepare(
     Ok(StoreEvent::Prepared { release, contents: contents(store, release)?, have })
 }
 
-/// Writes a chunk, and some that wait behind it.
+/// Writes `first` and some of the chunks queued behind it.
 fn write_batch(
     store: &Store,
     first: BulkEvent,
@@ -232,7 +242,7 @@ fn write_batch(
 }
 
 fn write_chunk(store: &Store, chunk: BulkEvent) -> Option<StoreResult> {
-    // The queue's room is held until the chunk is written.
+    // The chunk keeps its share of the queue's capacity until it is written.
     let BulkEvent { from, frame, queue_permit: _room } = chunk;
     let BulkFrame { release, manifest, index, bytes } = frame;
     let part = if manifest { ReleasePart::Manifest } else { ReleasePart::Content };
@@ -248,8 +258,8 @@ fn write_chunk(store: &Store, chunk: BulkEvent) -> Option<StoreResult> {
         }
         // The release was dropped, so nobody waits for it.
         Err(StoreError::Unknown(_) | StoreError::NoManifest(_)) => None,
-        // A full disk is no exception: many chunks fail at once, and the next attempt finds out how much room
-        // is missing.
+        // A full disk gets no special handling here: many chunks fail at once, and the next attempt
+        // finds out how much space is missing.
         Err(error) => {
             let reason = error.to_string();
             Some(StoreResult::Event(StoreEvent::Failed { release, reason }))

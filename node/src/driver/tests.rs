@@ -1,3 +1,5 @@
+//! Tests that start a real node in a temporary data directory.
+
 use std::path::Path;
 
 use baton_base::id::{MeshId, NodeId};
@@ -33,7 +35,6 @@ fn init(data_dir: &Path) {
     mesh.store(data_dir).unwrap();
 }
 
-/// Runs a node until it leads its log.
 async fn run_until_leader(data_dir: &Path) -> Result<(), NodeError> {
     let (handle, node) = loop {
         match start(config(data_dir), ShimCommand::default(), Box::new(|_, _, _| QueryReply::Never))
@@ -91,7 +92,7 @@ async fn other_users_can_reach_releases_and_nothing_else() {
     let dir = tempdir().unwrap();
     let set = |mode| std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(mode));
     set(0o755).unwrap();
-    // File as an earlier version has left it.
+    // A file as an earlier version of baton leaves it.
     std::fs::write(dir.path().join("store.lock"), "").unwrap();
     init(dir.path());
     run_until_leader(dir.path()).await.unwrap();

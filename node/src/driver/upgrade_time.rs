@@ -1,4 +1,5 @@
-//! Time at which this server got the program that it runs. The mesh's level rises a week after the last of these times.
+//! Determines when this server got the binary that it runs. The mesh's level rises a week after the
+//! last server was upgraded.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -8,11 +9,13 @@ use baton_base::time::UnixTime;
 
 use baton_host::{clock, store};
 
-/// File in the data directory with the daemon's level, and the time of its first start. Older daemons ignore it.
+/// File in the data directory with the daemon's level, and the time of its first start. Older
+/// daemons ignore it.
 const UPGRADE_FILE: &str = "upgraded";
 
-/// Returns the later of two times: that of the first start of a daemon of this level, and that at which the program was installed.
-/// The second one also moves if a person has gone back to an older package in between.
+/// Returns the later of two times: when a daemon of this level first started, and when the binary
+/// was installed. The installation time also advances if an admin has downgraded the package in
+/// between.
 pub(super) fn load_or_record(data_dir: &Path) -> UnixTime {
     let path = data_dir.join(UPGRADE_FILE);
     let prefix = format!("level {} since ", Level::HIGHEST);

@@ -1,4 +1,4 @@
-//! Chunks that are being sent to other nodes.
+//! Sends chunks to other nodes, and reads them from disk on a small pool of threads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,11 +14,11 @@ use baton_files::error::StoreError;
 use baton_host::store::Store;
 use baton_net::{BulkFrame, NetHandle};
 
-/// Waiting reads for which one more thread starts. Waking a thread costs more than reading a small chunk from the cache, but a slow
-/// disk needs several requests at once.
+/// One more thread starts for this many queued reads. Waking a thread costs more than reading a
+/// small chunk from the cache, but a slow disk needs several requests at once.
 const READS_PER_THREAD: usize = 6;
 
-/// Most threads that read at once. Hundreds of small files may wait.
+/// Limit on the reader threads, because hundreds of small files may be queued.
 const THREADS_MAX: usize = 4;
 
 /// Chunk on its way to a node.
@@ -29,14 +29,14 @@ pub(super) struct Upload {
     pub(super) index: u32,
 }
 
-/// Uploads that have not ended, by the ticket under which the network reports on them.
+/// Uploads in progress, keyed by the ticket that the network uses to report on them.
 pub(super) struct Uploads {
     sender: Arc<ChunkSender>,
     in_progress: BTreeMap<u64, Upload>,
     last_ticket: u64,
 }
 
-/// Way of chunks from the disk to the network, which the loop and the reading threads share.
+/// Moves chunks from the disk to the network. Shared by the node's loop and the reader threads.
 struct ChunkSender {
     store: Arc<Store>,
     net: NetHandle,
@@ -94,8 +94,8 @@ impl ChunkSender {
 }
 
 impl Uploads {
-    /// Also returns the tickets of chunks that could not be read or queued. The swarm limits the number of uploads
-    /// to some hundreds, and with it this queue and that of the reads.
+    /// Also returns a channel with the tickets of chunks that could not be read or queued. The
+    /// swarm allows only a few hundred uploads, which bounds this channel and the read queue.
     pub(super) fn new(store: Arc<Store>, net: NetHandle) -> (Self, mpsc::UnboundedReceiver<u64>) {
         let (failed, failures) = mpsc::unbounded_channel();
         let (recent, reads, in_progress) = Default::default();
@@ -135,12 +135,12 @@ impl Uploads {
         }
     }
 
-    /// Returns the upload that has ended; `None` if it was canceled or its receiver is gone.
+    /// Removes and returns an upload. Returns `None` if it was canceled or its receiver is gone.
     pub(super) fn finish(&mut self, ticket: u64) -> Option<Upload> {
         self.in_progress.remove(&ticket)
     }
 
-    /// Forgets the chunks in memory, unless an upload is under way. Returns whether it has.
+    /// Returns whether the cache was cleared.
     pub(super) fn clear_cache_if_idle(&self) -> bool {
         self.in_progress.is_empty().then(|| self.sender.recent.clear()).is_some()
     }

@@ -1,4 +1,5 @@
-//! Measurement of gates: a query, a command or a request, and what it says about a release.
+//! Measures gates. A gate is a Prometheus query, a command or an HTTP request whose result decides
+//! whether a rollout continues.
 
 mod prometheus;
 
@@ -23,10 +24,10 @@ use baton_host::config::{GateCheck, GateConfig};
 use baton_host::executable;
 use baton_service::command;
 
-/// Exit code of a command that has found nothing for or against the release: `EX_TEMPFAIL` of `sysexits.h`.
+/// `EX_TEMPFAIL` from `sysexits.h`: the command found nothing for or against the release.
 const INCONCLUSIVE_EXIT_CODE: i32 = 75;
 
-/// Release that is measured, and the servers of its group.
+/// The release that a gate measures, and the servers of its group.
 #[derive(Clone, Debug)]
 pub(crate) struct GateTarget {
     pub(crate) group: GroupName,
@@ -35,13 +36,12 @@ pub(crate) struct GateTarget {
     pub(crate) updated: Vec<GateServer>,
     /// Servers that do not run it yet.
     pub(crate) others: Vec<GateServer>,
-    /// Green instances that wait for a switch.
     pub(crate) green: Vec<GreenInstance>,
     /// Age of the oldest data that says anything about the release.
     pub(crate) window: Duration,
 }
 
-/// Instance that waits for a switch.
+/// An instance of the new release that waits for a blue-green switch.
 #[derive(Clone, Debug)]
 pub(crate) struct GreenInstance {
     node: NodeId,
@@ -49,16 +49,17 @@ pub(crate) struct GreenInstance {
     port: u16,
 }
 
-/// Server, as metrics may name it.
+/// A server, with the names by which metrics may refer to it.
 #[derive(Clone, Debug)]
 pub(crate) struct GateServer {
     pub(crate) name: NodeName,
-    /// Addresses for other nodes, as `host:port`.
+    /// Advertised addresses, as `host:port`.
     pub(crate) addresses: Vec<String>,
 }
 
 impl GateTarget {
-    /// Returns the release that is rolled out on a group. Without a rollout, the first server stands for those that have it.
+    /// Describes the group's active rollout. Without a rollout, the first server stands in for the
+    /// updated servers.
     pub(crate) fn for_group(cluster: &ClusterState, group: &GroupName, window: Duration) -> Self {
         let server = |node: NodeId| {
             let member = cluster.members().get(&node)?;
@@ -89,7 +90,6 @@ impl GateTarget {
     }
 }
 
-/// Returns the green instances of a group.
 fn green_instances(cluster: &ClusterState, name: &GroupName) -> Vec<GreenInstance> {
     let group = cluster
         .groups()

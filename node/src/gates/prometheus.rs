@@ -1,4 +1,5 @@
-//! Gates that ask a Prometheus server. A query counts only if it returns exactly one finite number.
+//! Gates that query a Prometheus server. A query counts only if it returns exactly one finite
+//! number.
 
 use baton_rollout::agent::gates::GateResult;
 use serde::Deserialize;
@@ -8,7 +9,6 @@ use super::{GateServer, GateTarget};
 use baton_api::http_client;
 use baton_host::config::PrometheusCheck;
 
-/// Asks the server, and judges its answers.
 pub(super) async fn measure(check: &PrometheusCheck, target: &GateTarget) -> GateResult {
     try_measure(check, target).await.unwrap_or_else(|reason| GateResult::Inconclusive { reason })
 }
@@ -50,7 +50,8 @@ fn evaluate(check: &PrometheusCheck, value: f64) -> GateResult {
     }
 }
 
-/// Returns a regular expression for the label `instance` of these servers: a name or an address, and any port.
+/// Returns a regular expression for the label `instance` of these servers: a name or an address,
+/// and any port.
 fn instance_pattern(servers: &[GateServer]) -> String {
     let names =
         servers.iter().flat_map(|server| [server.name.as_str()].into_iter().chain(server.hosts()));
@@ -58,8 +59,8 @@ fn instance_pattern(servers: &[GateServer]) -> String {
     format!("(?:{})(?::[0-9]+)?", names.join("|"))
 }
 
-/// Writes characters that have a meaning in regular expressions as classes. A backslash would have to be escaped again in
-/// a query.
+/// Escapes special characters as character classes, because a backslash would have to be escaped
+/// again in a query.
 fn escape_regex(text: &str) -> String {
     let letter = |c: char| match c {
         c if c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | ':') => c.to_string(),
@@ -77,7 +78,7 @@ async fn query_number(server: &str, query: &str) -> Result<f64, String> {
     parse_number(&response.await.map_err(|error| format!("Prometheus does not answer: {error}"))?)
 }
 
-/// Answer of the API. Only the fields that are needed.
+/// Response of the Prometheus API, with only the fields that are needed.
 #[derive(Deserialize)]
 #[serde(tag = "status", rename_all = "lowercase")]
 enum QueryResponse {
@@ -92,7 +93,7 @@ struct QueryData {
     result: Value,
 }
 
-/// Number with the time that it is for, as Prometheus writes it.
+/// Timestamp and value, as Prometheus encodes them.
 type Sample = (f64, String);
 
 #[derive(Deserialize)]
@@ -100,7 +101,6 @@ struct Series {
     value: Sample,
 }
 
-/// Returns the number in an answer of Prometheus.
 fn parse_number(response: &str) -> Result<f64, String> {
     let invalid = |error| format!("this is not an answer of Prometheus: {error}");
     let QueryData { kind, result } = match serde_json::from_str(response).map_err(invalid)? {

@@ -1,4 +1,5 @@
-//! Question of a group's builder to the servers of that group, which alone have the keys of its variables.
+//! Query with which a group's build server fetches the build inputs from the group's servers. Only
+//! those servers have the keys to the group's variables.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,10 +15,9 @@ use crate::monitor::query::NodeQuery;
 use baton_api::error::ApiError;
 use baton_host::config::Config;
 
-/// Time limit for one answer. A server that is not connected is passed over at once.
+/// Applies to each server. A server that is not connected is skipped at once.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Question for the inputs of a build.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BuildInputsQuery {
@@ -27,13 +27,13 @@ pub(crate) struct BuildInputsQuery {
 /// Inputs of a build that only a server of the group knows.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct GroupBuildInputs {
-    /// Place at which the service will find its files.
+    /// Directory in which the service will find its files.
     pub(crate) directory: PathBuf,
     pub(crate) variables: BuildVariables,
 }
 
 impl BuildInputsQuery {
-    /// Answers the server `from`, which has proved its key to the encrypted connection.
+    /// Responds to the server `from`, which the encrypted connection has authenticated.
     pub(super) fn respond(&self, from: NodeId, state: &Node, config: &Config) -> Option<Vec<u8>> {
         let variables = state.variables_for_builder(&self.build_for, from)?;
         let directory = config.groups.get(&self.build_for)?.unit.directory.clone();
@@ -41,7 +41,8 @@ impl BuildInputsQuery {
     }
 }
 
-/// Returns the inputs of a build if this server is the group's builder, and `None` if the group has none.
+/// Returns the build inputs if this server is the group's builder, or `None` if the group has no
+/// builder.
 pub(crate) async fn fetch(
     node: &NodeHandle,
     group: &GroupName,
@@ -59,7 +60,7 @@ pub(crate) async fn fetch(
     if is_other {
         return Err(ApiError::refused(BuildRejection::OtherServer(group.clone())));
     }
-    // A server may not have the last change yet, or not its key.
+    // A server may not have the latest change yet, or may lack the key for it.
     let is_current = |GroupBuildInputs { variables, .. }: &GroupBuildInputs| {
         let readable = variables.iter().filter(|(_, (_, value))| value.is_some());
         readable

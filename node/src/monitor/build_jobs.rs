@@ -1,4 +1,5 @@
-//! Answers of the server that builds to a key on another machine: it takes the sources, starts a job, and reports on it.
+//! Serves remote builds: the build server accepts sources from a key on another machine, starts a
+//! job, and reports its progress.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +17,9 @@ use baton_host::clock;
 use baton_host::config::Config;
 use baton_source::upload::cache::UploadCache;
 
-/// Calls that are answered at once.
 pub(super) const CONCURRENT_CALLS_MAX: usize = 32;
 
-/// Call whose key may build here.
+/// A call whose key is allowed to build on this server.
 struct AuthorizedCall {
     key: Credential,
     group: GroupName,
@@ -27,7 +27,8 @@ struct AuthorizedCall {
     variables: BTreeMap<String, KeyId>,
 }
 
-/// Checks a call, and returns the work that answers it. That blocks. The answer is a `Result`, with the type that belongs to the step.
+/// Authorizes a call, and returns a blocking closure that executes it. The response is an encoded
+/// `Result` whose type depends on the step.
 pub(super) fn authorize(
     frame: &[u8],
     node: &Node,
@@ -36,7 +37,8 @@ pub(super) fn authorize(
         codec::decode(frame).map_err(CommandError::refused).and_then(|call: SignedBuildRequest| {
             let key = node.cluster().check_build_request(clock::wall(), node.id(), &call).map_err(
                 |rejection| {
-                    // A daemon that has just started may not know the rights of a new key yet, so the command tries again.
+                    // A daemon that has just started may not know the rights of a new key yet, so
+                    // it returns an error that the command retries.
                     let failed = if node.agent().has_current_log() {
                         CommandError::refused
                     } else {

@@ -1,4 +1,6 @@
-//! Comparison of this server with each group in which it is new. The log lets it start once the two are equal.
+//! Checks that a server which is new in a group is consistent with the group: it must have the
+//! config snippets, and share the storage of the other servers. The result goes to the log, which
+//! lets the server start once it is consistent.
 
 use std::time::{Duration, Instant};
 
@@ -20,27 +22,28 @@ use crate::driver::NodeHandle;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Time for the other servers to connect, and to pass the key of the lines on.
+/// Time that the other servers get to connect, and to pass on the key for the config snippets.
 const PEER_GRACE_PERIOD: Duration = Duration::from_secs(20);
 
-/// Time limit for a connection to the service of a silent server.
+/// Applies to connections to the service of an unreachable server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Servers in service whose storage is compared.
+/// Number of servers in service whose storage is compared.
 const COMPARED_SERVERS_MAX: usize = 3;
 
 struct ConsistencyCheck {
-    /// State of the log.
+    /// The report that the log currently has.
     logged: ConsistencyReport,
-    /// Lines that this server must have; `None` if it cannot read them.
+    /// Config snippets that this server must have, or `None` if it cannot read them.
     snippets: Option<ConfigSnippets>,
     others: Vec<NodeId>,
     level: Level,
-    /// Addresses of the others' services, and the paths of `persist`, if the leader has found that none of them serves.
+    /// Set if the leader has found that none of the other servers is serving: the addresses of
+    /// their services, and the paths in `persist`.
     last_check: Option<(Vec<String>, String)>,
 }
 
-/// Keeps the log up to date, until the node ends.
+/// Reports the results to the log until the node stops.
 pub(super) async fn report(node: NodeHandle) {
     let mut since = Instant::now();
     while let Some(due) = node.inspect(|state, _| ConsistencyCheck::pending(state)).await {
@@ -52,7 +55,7 @@ pub(super) async fn report(node: NodeHandle) {
             if let Some(consistency) =
                 consistency.filter(|consistency| *consistency != check.logged.parity)
             {
-                // The next look repeats a report that has not reached the log.
+                // If the report does not reach the log, the next poll repeats it.
                 let _ = node
                     .submit(Operation::ReportConsistency(ConsistencyReport {
                         parity: consistency,
@@ -109,7 +112,7 @@ impl ConsistencyCheck {
         due.collect()
     }
 
-    /// Returns `None` if another look may know more.
+    /// Returns `None` if the result is not known yet.
     async fn run(&self, node: &NodeHandle, is_early: bool) -> Option<Consistency> {
         let Some(snippets) = self.snippets.clone() else {
             return (!is_early).then_some(Consistency::Lacks(Inconsistency::Lines));
@@ -125,7 +128,7 @@ impl ConsistencyCheck {
             return Some(Consistency::Equal);
         }
         if let Some((addresses, paths)) = &self.last_check {
-            // A service goes on without its daemon, and the leader cannot always see that.
+            // A service keeps running without its daemon, and the leader cannot always see that.
             let connect = |address| timeout(CONNECT_TIMEOUT, TcpStream::connect(address));
             let attempts = join_all(Vec::from_iter(addresses.iter().cloned().map(connect))).await;
             let is_served = attempts.iter().any(|attempt| matches!(attempt, Ok(Ok(_))));
@@ -135,7 +138,8 @@ impl ConsistencyCheck {
                 Consistency::Equal
             });
         }
-        // The silence of the others ends no lack that is known. For files, the leader ends it once no other server serves.
+        // A known inconsistency does not end just because the other servers do not respond. For
+        // missing files, the leader ends it once no other server is serving.
         let waits = is_early
             || matches!(
                 self.logged.parity,
@@ -155,7 +159,7 @@ impl ConsistencyCheck {
     }
 }
 
-/// Returns the addresses of the services on the group's servers whose daemons this one is not connected to.
+/// Returns the service addresses of the group's servers to which this node has no connection.
 fn disconnected_service_addresses(state: &Node, group: &Group) -> Vec<String> {
     let mut addresses = Vec::new();
     for node in group.counted().filter(|node| state.connected().all(|connected| connected != *node))

@@ -1,4 +1,5 @@
-//! Question which databases the containers of a group have outside their volumes, before a rollout replaces them.
+//! Query for databases that a group's containers keep outside their volumes. A rollout replaces the
+//! containers, and would lose that data.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -19,19 +20,19 @@ use baton_service::container::rescue;
 use baton_service::container::stray::{self, InspectionError, StrayDatabase};
 use baton_service::preflight::PreflightRequirements;
 
-/// Time limit for an answer. Without overlayfs, an engine compares the whole container with its image.
+/// Without overlayfs, a container engine compares the whole container with its image, which is
+/// slow.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Paths that an advised command names.
+/// Limit on the paths in a suggested command.
 const SUGGESTED_PATHS_MAX: usize = 10;
 
 type DatabasesResponse = Result<Vec<StrayDatabase>, InspectionError>;
 
-/// Question to one server.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct DatabasesQuery {
     databases_of: GroupName,
-    /// Paths whose databases are left out of the answer, which has a limited length.
+    /// Paths whose databases are left out of the response, which has a limited size.
     disposable: Vec<PathBuf>,
 }
 
@@ -56,7 +57,8 @@ async fn query_server(
     response.ok_or_else(|| "the server does not answer, or has an older baton".to_owned())?
 }
 
-/// Adds the databases that these servers would discard to a plan: as a refusal if the group protects them, and as a warning otherwise.
+/// Adds to a plan the databases that these servers would discard. They block the rollout if the
+/// group protects its databases, and are a warning otherwise.
 pub(super) async fn add_to_plan(
     plan: &mut RolloutPlan,
     node: &NodeHandle,
@@ -136,7 +138,7 @@ fn describe_fixes(
     lost: &[StrayDatabase],
     paths: &[PathBuf],
 ) -> String {
-    // A container chooses these names, and a person pastes the command.
+    // A container chooses these names and an admin pastes the command, so they must be quoted.
     let shell_list = |values: Vec<String>| {
         let list = Vec::from_iter(values.into_iter().take(SUGGESTED_PATHS_MAX))
             .join(",")

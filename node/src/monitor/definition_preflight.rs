@@ -1,4 +1,5 @@
-//! Question what a definition would mean for a server.
+//! Preflight query for a new group definition: which ports a server would use, whether it is
+//! provisioned for the definition, and which data it would leave behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,13 +24,11 @@ use serde::{Deserialize, Serialize};
 use super::query::NodeQuery;
 use crate::driver::NodeHandle;
 
-/// Time for an answer, which may need one of an engine.
+/// The server may have to wait for a container engine.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pause before a server without an answer is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Servers that are asked at once.
 const CONCURRENT_QUERIES_MAX: usize = 32;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -40,7 +39,8 @@ pub(crate) struct DefinitionPreflightQuery {
 }
 
 impl DefinitionPreflightQuery {
-    /// Returns the answers of those of these servers that give one.
+    /// Returns the responses of the servers that give one. A server without a response is retried
+    /// until `retry_timeout` has passed.
     pub(crate) async fn send_to(
         self,
         node: &NodeHandle,
@@ -111,7 +111,8 @@ impl DefinitionPreflightQuery {
         (serves, balances): (bool, bool),
     ) -> Option<ServerPreflight> {
         let Self { fit_for: group, definition } = self;
-        // A preparation writes node.toml, which the daemon reads only with the order.
+        // Provisioning writes node.toml, but the daemon loads that file only when the operator
+        // command arrives. So read it from disk.
         let mut sources = baton_service::adopted::changes::local_config(&config.data_dir)
             .unwrap_or_else(|| config.clone())
             .sources;
@@ -159,7 +160,8 @@ impl DefinitionPreflightQuery {
     }
 }
 
-/// Returns the places of a server's nginx, given whether it serves a group and whether it balances it.
+/// Returns the hops that a group's requests take through a server's nginx. `role` says whether the
+/// server serves the group, and whether it balances it.
 pub(super) fn hops(definition: &GroupDefinition, role: (bool, bool)) -> Vec<NginxHop> {
     NginxHop::for_server(
         definition.layout.kind,

@@ -1,4 +1,5 @@
-//! Question which servers can deploy. The log has the keys, but does not say where they are.
+//! Query for the servers that can deploy. The log lists the signing keys, but not which server
+//! holds them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,17 +13,17 @@ use futures::future::join_all;
 
 use crate::driver::NodeHandle;
 
-/// Time limit for an answer. `baton status` waits for it.
+/// Short, because `baton status` waits for the responses.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns the id of this server's key, if that signs releases. Blocks.
+/// Returns the id of this server's key, if the key may sign releases. Blocks.
 pub(super) fn release_key_id(data_dir: &Path) -> Option<KeyId> {
     let signer = keys::load_signer(data_dir, MeshFile::read_mesh_id(data_dir).ok()??).ok()??;
     let credential = signer.credential();
     (!credential.rights.services.is_empty()).then_some(credential.key)
 }
 
-/// Asks the servers to which this one is connected.
+/// Queries the servers to which this one is connected.
 pub(crate) async fn fetch(node: &NodeHandle) -> Deployers {
     let snapshot = node.inspect(|state, _| {
         let (cluster, now) = (state.cluster(), baton_host::clock::wall());

@@ -1,4 +1,4 @@
-//! Metrics for Prometheus. Each node reports what it knows itself, and no label names another server.
+//! Prometheus metrics. Each node reports only what it knows itself.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,11 +24,11 @@ use baton_api::view::{
     ServiceState,
 };
 
-/// Answers a request of Prometheus.
 pub(crate) async fn scrape(State(monitor): State<Monitor>) -> Result<Response, ApiError> {
     let (status, mut local) =
         monitor.inspect(|node, now| (view::status(node, now), local_state(node, now))).await?;
-    // These need an answer of the leader, which thousands of servers must not ask for at each scrape.
+    // Problems need a query to the leader. Only voters send it, so that thousands of servers do not
+    // at every scrape.
     if local.is_voter {
         local.problems = Some(overview::status(&monitor).await?.problems);
     }
@@ -42,7 +42,6 @@ pub(crate) async fn scrape(State(monitor): State<Monitor>) -> Result<Response, A
     Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())
 }
 
-/// Description of a metric.
 #[derive(Clone, Debug)]
 pub struct MetricDescription {
     /// Name, without `baton_`.
@@ -51,21 +50,19 @@ pub struct MetricDescription {
     pub kind: &'static str,
     /// Labels besides `mesh`.
     pub labels: Vec<String>,
-    /// Meaning.
     pub help: String,
 }
 
-/// Describes all metrics, for the reference.
+/// Describes all metrics for the reference documentation.
 ///
 /// # Errors
-/// Prometheus would refuse a metric.
+/// Prometheus would reject one of the metrics.
 pub fn describe() -> prometheus::Result<Vec<MetricDescription>> {
     let metrics = MetricsBuilder::default();
     metrics.collect(&MeshStatus::default(), &LocalState::default())?;
     Ok(metrics.descriptions.take())
 }
 
-/// State of this server.
 #[derive(Default)]
 struct LocalState {
     is_leader: bool,
@@ -176,7 +173,8 @@ impl MetricsBuilder {
         self.registry.register(Box::new(family))
     }
 
-    /// Adds a gauge without labels. An unknown value is left out, because 0 would look like good news.
+    /// Adds a gauge without labels. An unknown value is left out, because 0 would look like good
+    /// news.
     fn gauge(&self, name: &str, help: &str, value: Option<f64>) -> RegisterResult {
         self.gauges((name, help), [], value.map(|value| ([], value)))
     }

@@ -1,10 +1,11 @@
-//! Everything that tells people about the mesh.
+//! Monitoring: everything that informs admins about the mesh.
 //!
-//! * `overview`: the state that `baton status` and the web page show; `rules`: its problems
-//! * `survey`: the regular look at all servers; `health`: their self-checks; `nginx_errors`: what nginx complains of
-//! * `events`: what has happened; `notifications`: sends it to people; `metrics`: figures for Prometheus
-//! * `query`, `queries`: questions between two nodes, and their answers; `fitness`: the one that a plan asks; `output`: that of `baton logs`;
-//!   `site`: what a user gets; `builder`: the inputs of a build; `needs`: what a server lacks
+//! The leader regularly collects a health report from every server, which is called the survey.
+//! `rules` derives problems from the survey and the cluster state. The results reach admins through
+//! `baton status`, the web page, events, notifications and metrics.
+//!
+//! This module also holds the queries that nodes send to each other, such as the preflight checks
+//! of a plan and the requests of `baton logs`.
 
 pub(crate) mod build_inputs;
 pub(crate) mod build_jobs;
@@ -49,12 +50,12 @@ use survey::Survey;
 /// Directory in the data directory with the latest events.
 const EVENTS_DIRECTORY: &str = "events";
 
-/// Facts that the monitor's tasks share with its answers to other nodes.
+/// State shared between the monitor's tasks and the handler for queries from other nodes.
 pub(crate) struct MonitorState {
     notifier: Notifier,
-    /// Last survey: that of this node, or a copy of the leader's.
+    /// The last survey: this node's own, or a copy of the leader's.
     survey: Sender<Survey>,
-    /// Whether a person has had fresher facts than the last survey.
+    /// Set when an admin was shown fresher data than the last survey has.
     is_survey_requested: AtomicBool,
     nginx_errors: Sender<BTreeMap<GroupName, String>>,
     disk_space: OnceLock<DiskSpace>,
@@ -86,7 +87,7 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    /// Begins to find problems and events, and to send notifications.
+    /// Starts the tasks that detect problems and events, and that send notifications.
     pub(crate) fn start(node: NodeHandle, state: Arc<MonitorState>, config: &Config) -> Self {
         let events = EventLog::open(&node.data_dir.join(EVENTS_DIRECTORY));
         state.scrub.get_or_init(|| node.scrub.clone());

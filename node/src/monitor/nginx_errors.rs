@@ -1,4 +1,5 @@
-//! Loop that copies nginx's errors for each group into the journal, for `baton logs`, and remembers its faults.
+//! Copies each group's nginx errors into the journal for `baton logs`, and tracks the faults that
+//! should be reported as a problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,13 +16,13 @@ use baton_service::output::nginx_log_unit;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Lines of one look that are copied for a group.
+/// Applies to each group.
 const LINES_PER_POLL_MAX: usize = 20;
 
-/// Time for which a fault is a problem.
+/// How long a fault counts toward a problem.
 const FAULT_WINDOW: Duration = Duration::from_secs(120);
 
-/// Faults from which nginx has a problem. A single odd request wakes nobody.
+/// Number of recent faults that make a problem. A single odd request should not alert anyone.
 const FAULTS_MIN: usize = 3;
 
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
@@ -56,7 +57,8 @@ pub(super) async fn forward(state: Arc<MonitorState>, groups: BTreeSet<GroupName
     }
 }
 
-/// Writes entries about a unit of the group, which `journalctl --unit` finds if they come from root.
+/// Writes journal entries that refer to a unit of the group. `journalctl --unit` shows them if root
+/// has sent them.
 fn write_to_journal(group: &GroupName, lines: &[ErrorLine]) -> io::Result<()> {
     let (socket, unit) = (UnixDatagram::unbound()?, nginx_log_unit(group));
     socket.set_nonblocking(true)?;

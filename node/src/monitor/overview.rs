@@ -1,4 +1,5 @@
-//! State of the mesh for people: what the leader knows, together with what only this node knows.
+//! Builds the mesh status that admins see, from what the leader knows and what only this node
+//! knows.
 
 use super::Monitor;
 use super::query::SurveyQuery;
@@ -26,7 +27,7 @@ pub(crate) async fn overview(monitor: &Monitor) -> Result<Overview, ApiError> {
     Ok(Overview { status, servers: servers.unwrap_or(local.servers), ..local })
 }
 
-/// Returns the last survey, with the newest facts of this node's notifications.
+/// Returns the last survey, updated with this node's current notification errors.
 async fn latest_survey(monitor: &Monitor) -> Survey {
     let of_leader = monitor.node.query_leader(&SurveyQuery::LastSurvey).await;
     let mut survey: Survey = of_leader.unwrap_or_else(|| monitor.state.survey.borrow().clone());
@@ -40,7 +41,7 @@ async fn latest_survey(monitor: &Monitor) -> Survey {
     survey
 }
 
-/// Returns the status without its problems and notices.
+/// Merges the leader's status into the local one. Problems and notices are added later.
 pub(super) async fn merge_status(
     monitor: &Monitor,
     local: MeshStatus,

@@ -1,4 +1,5 @@
-//! All kinds of questions between nodes, in the forms in which every released daemon sends them.
+//! The queries that nodes send to each other, and their wire format. The format must stay
+//! compatible with every released daemon.
 
 use baton_base::id::GroupName;
 use baton_rollout::monitor::claims::NotificationClaim;
@@ -17,21 +18,21 @@ const HEALTH: &[u8] = b"health";
 const KEY: &[u8] = b"key for releases";
 const SITE: &[u8] = b"site ";
 
-/// Question of one node to another. A node that does not know it gives an empty answer.
+/// A node that does not know a query sends an empty response.
 pub(crate) enum NodeQuery {
-    /// Frame of a call about a build job.
+    /// An encoded call about a build job.
     Build(Vec<u8>),
     BuildInputs(build_inputs::BuildInputsQuery),
     Claim(NotificationClaim),
-    /// Places of the users' data.
+    /// Paths that hold user data.
     DataPaths,
     Databases(databases::DatabasesQuery),
     DefinitionPreflight(Box<super::definition_preflight::DefinitionPreflightQuery>),
     ReleasePreflight(GroupName),
-    /// Self-check for a person, with an attempt to connect to each member.
+    /// A self-check that an admin has requested. It tries to connect to every member.
     Health,
     Invitation(BalancerSetupRequest),
-    /// Key that signs releases.
+    /// Id of the key with which the node signs releases.
     ReleaseKey,
     Leader(LeaderQuery),
     Requirements(requirements::RequirementsQuery),
@@ -41,10 +42,10 @@ pub(crate) enum NodeQuery {
     Survey(SurveyQuery),
 }
 
-/// Question for the list of problems.
+/// Queries from which the list of problems is built.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum SurveyQuery {
-    /// Regular self-check.
+    /// The periodic self-check.
     SelfCheck(DialTargets),
     /// Result of the leader's last survey.
     LastSurvey,

@@ -1,4 +1,5 @@
-//! Answers to the questions of other nodes, and the questions for self-checks and claims.
+//! Dispatches incoming queries to their handlers, with limits on concurrency. Also sends the
+//! queries for self-checks and notification claims.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,17 +22,17 @@ use baton_api::settings::BalancerSetup;
 use baton_host::config::Config;
 use baton_service::preflight::PreflightFacts;
 
-/// Self-checks that run at once: one for each person who runs `baton doctor` at the same time. Each one opens a
-/// connection to every other member.
+/// Concurrent self-checks: one for each admin who runs `baton doctor` at the same time. Each
+/// self-check connects to every other member.
 const SELF_CHECKS_MAX: usize = 4;
 
-/// Questions of plans that are answered at once.
+/// Limit for the queries that have no limit of their own, such as those of plans.
 const CONCURRENT_QUERIES_MAX: usize = 32;
 
-/// Timeout for a node's answer: its attempts to connect take 2 s, and a balancer's two answers as long.
+/// A self-check takes up to 2 s for its connection attempts, and as long for two responses from a
+/// balancer.
 const SELF_CHECK_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Returns the function with which this node answers.
 pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHandler {
     let (mut claims, self_checks) = (Claims::default(), Arc::new(Semaphore::new(SELF_CHECKS_MAX)));
     let (config, query_permits) =
@@ -128,7 +129,7 @@ fn json(response: &impl serde::Serialize) -> Vec<u8> {
     serde_json::to_vec(response).unwrap_or_default()
 }
 
-/// Answers with the result of work that waits, if one of the `permits` is free.
+/// Replies with the result of async work, or not at all if no permit is free.
 fn reply_async(
     permits: &Arc<Semaphore>,
     work: impl Future<Output = Vec<u8>> + Send + 'static,
@@ -140,7 +141,7 @@ fn reply_async(
     }))
 }
 
-/// Answers with the result of work that blocks, if one of the `permits` is free.
+/// Replies with the result of blocking work, or not at all if no permit is free.
 fn reply_blocking<T: serde::Serialize>(
     permits: &Arc<Semaphore>,
     work: impl FnOnce() -> T + Send + 'static,
@@ -154,12 +155,12 @@ fn reply_blocking<T: serde::Serialize>(
 }
 
 impl Monitor {
-    /// Asks all nodes for their self-checks.
+    /// Runs a full self-check on all nodes.
     pub(crate) async fn check_health(&self) -> MeshHealth {
         self.collect_self_checks(&NodeQuery::Health.encode()).await
     }
 
-    /// Asks all nodes for a self-check of any kind.
+    /// Sends an encoded self-check query to all nodes.
     pub(super) async fn collect_self_checks(&self, payload: &[u8]) -> MeshHealth {
         let targets =
             self.node.inspect(|node, _| health::nodes_to_check(node)).await.unwrap_or_default();
@@ -180,7 +181,7 @@ impl Monitor {
 
     async fn fetch_health(&self, node: NodeId, payload: &[u8]) -> Option<NodeHealth> {
         let mut response = self.node.query_node(node, payload.to_vec(), SELF_CHECK_TIMEOUT).await?;
-        // An older daemon knows only one kind.
+        // An older daemon knows only `NodeQuery::Health`.
         if response.is_empty() {
             response =
                 self.node.query_node(node, NodeQuery::Health.encode(), SELF_CHECK_TIMEOUT).await?;
@@ -188,7 +189,8 @@ impl Monitor {
         health::decode_response(&response)
     }
 
-    /// Tells the leader, which may be this node, about a notification. Returns `None` if no leader answers in time.
+    /// Sends a notification claim to the leader, which may be this node. Returns `None` if no
+    /// leader responds in time.
     pub(super) async fn claim(&self, claim: NotificationClaim) -> Option<ClaimResponse> {
         let leader = self
             .node

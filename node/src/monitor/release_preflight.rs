@@ -1,4 +1,5 @@
-//! Question whether the servers of a group can run a release, and which of the group's settings take effect there.
+//! Preflight query for a release: whether the servers of a group can run it, and which of the
+//! group's settings take effect there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,21 +19,21 @@ use baton_service::home;
 use baton_service::preflight::{PreflightFacts, PreflightRequirements};
 use baton_service::settings_support::{ReleaseFeatures, RequestedSettings};
 
-/// Time limit for an answer, which takes some small files to read.
+/// The server only has to read a few small files.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Group as this node knows it.
+/// The group as this node knows it.
 struct GroupSnapshot {
     name: GroupName,
     level: Level,
     settings: RequestedSettings,
     release: Option<ReleaseId>,
     servers: Vec<(NodeId, String)>,
-    /// Server in service, if there is just one and a further one would need its files.
+    /// Set if exactly one server is in service, and a second server would need its files.
     only_server: Option<NodeId>,
 }
 
-/// Answers by the names of their servers. One that is silent, or has an older baton, says nothing.
+/// Responses by server name. A server that is unreachable or runs an older baton has no entry.
 type Responses = BTreeMap<String, PreflightFacts>;
 
 impl GroupSnapshot {
@@ -101,7 +102,8 @@ impl GroupSnapshot {
         shared_storage::check(node, &self.name, &self.servers).await
     }
 
-    /// Says that the service keeps data in its home, of which each server has its own.
+    /// Returns a warning if the service keeps data in its home directory, which is separate on each
+    /// server.
     fn unshared_homes(&self, responses: &Responses) -> Option<String> {
         let found = group_by_text(responses, |preflight| {
             let paths = Vec::from_iter(
@@ -134,7 +136,8 @@ fn group_by_text(
     )
 }
 
-/// Asks all servers of a group. Returns `None` if there is no such group.
+/// Asks all servers of a group which effects its settings have. Returns `None` if there is no such
+/// group.
 pub(crate) async fn fetch_effects(node: &NodeHandle, group: &GroupName) -> Option<SettingsEffects> {
     let snapshot = GroupSnapshot::load(node, group.clone()).await?;
     let unshared = async {
@@ -186,7 +189,7 @@ pub(crate) async fn fetch_effects(node: &NodeHandle, group: &GroupName) -> Optio
     })
 }
 
-/// Adds what the servers that would start the release say.
+/// Adds to a plan the preflight results of the servers that would start the release.
 pub(crate) async fn add_to_plan(
     plan: &mut RolloutPlan,
     node: &NodeHandle,

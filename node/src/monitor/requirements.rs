@@ -1,4 +1,5 @@
-//! Question whether servers have what a release needs.
+//! Query that checks whether servers meet the requirements of a release, such as installed
+//! binaries.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,10 +16,9 @@ use baton_api::view::RolloutPlan;
 use baton_service::requirements::detection;
 use baton_service::requirements::missing::RequirementsReport;
 
-/// Time limit for an answer, for which a server starts a few programs.
+/// The server has to run a few commands.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Question to one server.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RequirementsQuery {
@@ -32,7 +32,8 @@ impl RequirementsQuery {
     }
 }
 
-/// Returns the needs of the release that a group runs, as far as this node has its files.
+/// Returns the requirements of the release that a group runs, or `None` if this node lacks its
+/// files.
 pub(crate) async fn for_group(node: &NodeHandle, group: GroupName) -> Option<ReleaseRequirements> {
     let release =
         node.inspect(move |state, _| state.cluster().groups().get(&group)?.stable).await??;
@@ -46,7 +47,8 @@ pub(crate) async fn for_group(node: &NodeHandle, group: GroupName) -> Option<Rel
     tokio::task::spawn_blocking(read).await.ok()?
 }
 
-/// Asks the servers with these names. The others of the group only tell their versions.
+/// Checks the servers in `names`. The group's other servers are queried too, but only to compare
+/// the versions of their binaries.
 pub(crate) async fn check_servers(
     node: &NodeHandle,
     group: GroupName,

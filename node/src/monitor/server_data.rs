@@ -1,4 +1,5 @@
-//! Question which data of users a server holds, before that server is taken out of the mesh.
+//! Query for the user data that a server holds, which is sent before the server is removed from the
+//! mesh.
 
 use std::time::Duration;
 
@@ -9,13 +10,14 @@ use crate::monitor::query::NodeQuery;
 use baton_api::view::ServerData;
 use baton_files::image::ImageSettings;
 
-/// Time limit for an answer, which may need one of an engine.
+/// The server may have to wait for a container engine.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Places of an answer that are kept. The server may be removed because somebody has broken into it.
+/// The response is not trusted: the server may be getting removed because it was compromised.
 const PATHS_MAX: usize = 100;
 
-/// Asks a server. For one that is silent, or has an older baton, returns the paths that its groups keep. `None` if there is no such server.
+/// Queries a server. If it is unreachable or runs an older baton, returns the paths that its groups
+/// are defined to keep. Returns `None` if there is no such server.
 pub(crate) async fn fetch(node: &NodeHandle, name: NodeName) -> Option<ServerData> {
     let found = node.inspect(move |state, _| {
         state.cluster().members().iter().find(|(_, it)| it.name == name).map(|(id, _)| *id)

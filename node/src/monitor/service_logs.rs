@@ -1,4 +1,5 @@
-//! Question for the output of a service, from one server to another.
+//! Query with which one server reads the log output of a service on another server, one page at a
+//! time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +18,11 @@ use baton_host::clock;
 use baton_host::config::Config;
 use baton_service::output;
 
-/// Pages that a server reads at once.
 pub(super) const CONCURRENT_READS_MAX: usize = 8;
 
-/// Time limit for a page, beyond that of the reading.
+/// Longer than the time limit for reading a page on the other server.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Question for a page.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ServiceLogQuery {
@@ -41,7 +40,8 @@ enum ServiceLogResponse {
 }
 
 impl ServiceLogQuery {
-    /// Answers the server `from`. Whoever can use a server's own socket may read its own services.
+    /// Responds to the server `from`. A local request needs no pass: whoever can use a server's
+    /// socket may read that server's services.
     pub(super) fn respond(
         self,
         from: NodeId,
@@ -74,7 +74,8 @@ impl ServiceLogQuery {
     }
 }
 
-/// Asks a server, which may be this one, for a page. Without the `pass` of a key from outside, this server's own key signs one.
+/// Fetches a page from a server, which may be this one. If no key from outside the mesh has
+/// provided a `pass`, this server's key signs one.
 pub(crate) async fn fetch_page(
     handle: &NodeHandle,
     server: NodeName,

@@ -1,4 +1,5 @@
-//! Question whether the servers of a group share the directories of `persist`: one of them puts a marker there, and the others look for it.
+//! Checks whether the servers of a group share the directories in `persist`: one server writes a
+//! marker file there, and the others look for it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,16 +21,15 @@ use baton_host::config::Config;
 use baton_service::shared_storage::{CheckedPaths, PersistPathStatus, StorageMarker};
 use baton_service::user_data::volumes_have_data;
 
-/// Questions that a server works on at once. Storage that hangs holds up these alone.
+/// These queries have their own limit, so that storage that hangs blocks no other queries.
 pub(super) const CONCURRENT_CHECKS_MAX: usize = 64;
 
-/// Time limit for an answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time after which a marker goes although nobody has said so.
+/// A marker is removed after this time, even if nobody requests that.
 const MARKER_TTL: Duration = Duration::from_secs(6);
 
-/// Question to one server. Each answer has all its directories.
+/// Every response lists all of the server's directories, whatever the step is.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct StorageQuery {
     storage_of: GroupName,
@@ -100,7 +100,7 @@ impl StorageQuery {
         serde_json::from_slice(&node.query_node(server, query, QUERY_TIMEOUT).await?).ok()
     }
 
-    /// Returns the servers that have each directory, and what they see there.
+    /// Returns, for each directory, the servers that have it and what they see there.
     async fn collect_views(
         &self,
         node: &NodeHandle,
@@ -132,18 +132,20 @@ struct ServerView {
 
 enum Sharing {
     Shared,
-    /// These servers lack the files of the others, who have mounted storage at this place.
+    /// These servers do not see the files of the others, which have mounted storage at `place`.
     Separate {
         servers: Vec<String>,
         mount_point: Option<PathBuf>,
     },
 }
 
-/// Finding for each directory of several servers. One that takes no marker has none.
+/// Result for each directory that several servers have. A directory in which no marker can be
+/// written has no entry.
 #[derive(Default)]
 pub(super) struct SharingResults(BTreeMap<PathBuf, Sharing>);
 
-/// Finds out which directories the servers share. No marker is written where no server has mounted anything.
+/// Finds out which directories the servers share. No marker is written where no server has mounted
+/// anything.
 pub(super) async fn check(
     node: &NodeHandle,
     group: &GroupName,
@@ -180,7 +182,8 @@ pub(super) async fn check(
     results
 }
 
-/// Finds out whether a `new` server has the storage that the `others` share; `None` if the answers do not tell.
+/// Checks whether a `new` server has the storage that the `others` share. Returns `None` if the
+/// responses are inconclusive.
 pub(super) async fn compare(
     node: &NodeHandle,
     group: &GroupName,
@@ -225,7 +228,8 @@ pub(super) async fn compare(
         if local.as_ref().is_some_and(|dir| dir.has_marker) {
             continue;
         }
-        // The last of two servers has nobody to share with, so its file system tells.
+        // If only one of two servers is left, it has nobody to share with, so its type of file
+        // system decides.
         if sharing > usize::from(!theirs.is_remote) {
             let place = local.and_then(|dir| dir.place).or(theirs.place).unwrap_or(path);
             return Some(Consistency::Lacks(Inconsistency::Storage(place.display().to_string())));
@@ -235,7 +239,7 @@ pub(super) async fn compare(
     is_certain.then_some(Consistency::Equal)
 }
 
-/// Returns the paths of `persist` at which a server has data; `None` if it does not answer.
+/// Returns the paths in `persist` at which a server has data, or `None` if it does not respond.
 pub(super) async fn paths_with_data(
     node: &NodeHandle,
     group: &GroupName,
@@ -247,7 +251,8 @@ pub(super) async fn paths_with_data(
     Some(found)
 }
 
-/// Finds out whether a `new` server sees all data of the `only` one in service; `None` if the answers do not tell.
+/// Checks whether a `new` server sees all data of the `only` server in service. Returns `None` if
+/// the responses are inconclusive.
 pub(super) async fn compare_with_only_server(
     node: &NodeHandle,
     group: &GroupName,
@@ -261,7 +266,7 @@ pub(super) async fn compare_with_only_server(
     };
     for theirs in paths_with_data(node, group, only).await? {
         let mut seen = local(&theirs.path).await?;
-        // Either server may export its directory, and the other one has then mounted it.
+        // Either server may export its directory, in which case the other one has mounted it.
         if theirs.is_mounted || seen.as_ref().is_some_and(|dir| dir.is_mounted) {
             query.send(node, only, MarkerStep::Put(theirs.path.clone())).await?;
             let marked = local(&theirs.path).await;
@@ -281,7 +286,7 @@ impl SharingResults {
         matches!(self.0.get(Path::new(path)), Some(Sharing::Shared))
     }
 
-    /// Says which files users will miss, and names the ways out.
+    /// Describes which files users will miss, and how to fix that.
     pub(super) fn describe(&self, group: &GroupName) -> Option<String> {
         let separate = Vec::from_iter(self.0.iter().filter_map(|(path, sharing)| match sharing {
             Sharing::Shared => None,

@@ -1,4 +1,5 @@
-//! Question what a user gets from a group: the node beside each balancer asks for the front page through its own site.
+//! Query for what a group's users see: the node beside each balancer requests the front page
+//! through that balancer.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -14,13 +15,13 @@ use crate::site_visitor::visitor;
 use baton_api::view::SiteView;
 use baton_balancer::site_frontend::{self, FrontendLookup, SiteFrontend};
 
-/// Time limit for an answer: that of the page, that of its files, and a reading of the configuration.
+/// Covers the page, its files, and reading the balancer's configuration.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// Missing files that are named.
 const MISSING_FILES_MAX: usize = 5;
 
-/// Asks the nodes beside the balancers of a group. One that is not connected, has an older baton, or knows no address says nothing.
+/// Queries the nodes beside a group's balancers. Skips a node that is not connected, runs an older
+/// baton, or knows no address for the site.
 pub(crate) async fn fetch(node: &NodeHandle, group: GroupName) -> Vec<SiteView> {
     let query = NodeQuery::Site(group.clone()).encode();
     let watchers = node.inspect(move |state, _| {
@@ -30,7 +31,8 @@ pub(crate) async fn fetch(node: &NodeHandle, group: GroupName) -> Vec<SiteView> 
         let reachable = all.filter(|watcher| {
             **watcher == state.id() || state.connected().any(|other| other == **watcher)
         });
-        // The own nginx of all servers have the same site.
+        // Behind an external balancer, the local nginx of every server has the same site, so one is
+        // enough.
         let is_inner = group.is_some_and(|it| it.external_balancer().is_some());
         let reachable =
             reachable.filter(|id| !is_inner || state.cluster().maintenance_of(**id).is_none());
@@ -51,7 +53,7 @@ pub(crate) async fn fetch(node: &NodeHandle, group: GroupName) -> Vec<SiteView> 
     join_all(responses).await.into_iter().flatten().collect()
 }
 
-/// Answers the question. `is_http` says that the balancer is seen to reach the group by HTTP.
+/// `is_http` says whether the balancer is known to reach the group over HTTP.
 pub(super) async fn respond(
     data_dir: PathBuf,
     group: GroupName,

@@ -1,4 +1,4 @@
-//! Router that remembers its calls, so that a test can try each of them.
+//! A router that records its endpoints, so that a test can try each of them.
 
 use axum::Router;
 use axum::handler::Handler;
@@ -8,16 +8,13 @@ use axum::routing::{MethodFilter, on};
 use baton_api::error::ApiError;
 use baton_api::routes::ApiRoute;
 
-/// Method and path of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiEndpoint {
-    /// HTTP method.
     pub method: Method,
     /// Path, with its parameters in braces.
     pub path: &'static str,
 }
 
-/// Router with the list of its calls.
 pub(crate) struct RecordingRouter<S> {
     router: Router<S>,
     endpoints: Vec<ApiEndpoint>,
@@ -47,7 +44,7 @@ impl<S: Clone + Send + Sync + 'static> RecordingRouter<S> {
         self.endpoints
     }
 
-    /// Returns the router. `unknown` is the answer to every other call.
+    /// `unknown` is the error message for requests that match no endpoint.
     pub(crate) fn into_router(self, state: S, unknown: &'static str) -> Router {
         self.router
             .fallback(async move || ApiError::unknown(unknown))

@@ -1,9 +1,10 @@
-//! Answers of the daemon to the [API](baton_api): on a unix socket, and by TLS to machines outside the mesh ([`remote`]).
+//! The server side of the [API](baton_api). It listens on a unix socket, and with TLS for machines
+//! outside the mesh ([`remote`]).
 //!
-//! Anyone who can open the socket can operate the mesh, so only its owner may (mode 0600).
+//! Anyone who can open the socket can operate the mesh, so only its owner has access (mode 0600).
 //!
-//! * `routes`, `handlers`: the function that answers each call; `openapi`: their description
-//! * [`web_auth`]: links and sign-ins for the web page
+//! `routes` maps each endpoint to its function in `handlers`. [`web_auth`] manages the sign-in to
+//! the web page.
 
 pub(crate) mod endpoints;
 pub(crate) mod handlers;
@@ -28,7 +29,7 @@ use crate::reload::Reloader;
 pub use endpoints::ApiEndpoint;
 use web_auth::WebAuth;
 
-/// Parts of the daemon from which calls are answered. Cheap to clone.
+/// State that all handlers share. Cheap to clone.
 #[derive(Clone, FromRef)]
 pub(crate) struct ApiState {
     pub(crate) monitor: Monitor,
@@ -42,18 +43,10 @@ impl FromRef<ApiState> for NodeHandle {
     }
 }
 
-/// Reason why the API is not served.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiServerError {
-    /// The socket cannot be created.
     #[error("cannot listen on the API's socket {path}: {cause}; set `api_socket`")]
-    Socket {
-        /// Path of the socket.
-        path: String,
-        /// System error.
-        cause: std::io::Error,
-    },
-    /// The API server has stopped with an error.
+    Socket { path: String, cause: std::io::Error },
     #[error("the API has ended: {0}")]
     Stopped(std::io::Error),
 }
@@ -66,17 +59,14 @@ impl ApiServerError {
     }
 }
 
-/// Binds the socket and answers on it while the returned future is polled. Replaces a socket that a dead daemon
-/// has left.
-///
-/// # Errors
-/// See [`ApiServerError`].
+/// Binds the socket, and returns a future that serves it. Replaces a socket that a dead daemon has
+/// left behind.
 pub(crate) fn serve(
     socket: PathBuf,
     state: ApiState,
 ) -> Result<impl Future<Output = Result<(), ApiServerError>>, ApiServerError> {
     let socket_error = |cause| ApiServerError::Socket { path: socket.display().to_string(), cause };
-    // The data directory is locked, so no other daemon answers here.
+    // The data directory is locked, so no other daemon listens here.
     match std::fs::remove_file(&socket) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             return Err(socket_error(error));
@@ -88,13 +78,12 @@ pub(crate) fn serve(
     Ok(async move { axum::serve(listener, routes).await.map_err(ApiServerError::Stopped) })
 }
 
-/// Returns all calls of this API.
 pub fn endpoints() -> Vec<ApiEndpoint> {
     routes::all().endpoints.into_endpoints()
 }
 
-/// Creates the socket with its final mode, because others could connect before a later change of mode. Files
-/// that other threads create meanwhile also belong to the owner alone, which is harmless.
+/// Sets the umask so that the socket is created with its final mode: others could connect before a
+/// later `chmod`. Files that other threads create meanwhile are private too, which is harmless.
 fn bind_for_owner(socket: &Path) -> std::io::Result<UnixListener> {
     let before = rustix::process::umask(Mode::RWXG | Mode::RWXO | Mode::XUSR);
     let listener = UnixListener::bind(socket);

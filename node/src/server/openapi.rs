@@ -1,5 +1,5 @@
-//! Description of the API in the format of OpenAPI, made from the types that each handler takes and returns. Only its test
-//! builds this code, and the daemon serves the published file.
+//! Generates the OpenAPI document from the types that each handler takes and returns. This code is
+//! compiled only for its test: the daemon serves the published file.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -14,18 +14,19 @@ use super::routes::ApiRouter;
 use baton_api::error::ApiError;
 use baton_api::monitoring::NumberedEvent;
 
-/// Version of the API. The first number is that of its paths. The second one grows when calls or fields are added.
+/// The major version is the one in the API's paths. The minor version grows when endpoints or
+/// fields are added.
 const API_VERSION: &str = "1.1.0";
 
 /// Argument or result of a handler.
 pub(super) trait OpenApiPart {
-    /// Adds this part to the description of a call.
+    /// Adds this part to the description of an endpoint.
     fn describe(_: &mut Value, _: &mut SchemaGenerator) {}
 }
 
 impl<T> OpenApiPart for State<T> {}
 impl OpenApiPart for HeaderMap {}
-/// The parameters of a path are found in its text.
+/// Path parameters are taken from the path template instead.
 impl<T> OpenApiPart for Path<T> {}
 
 impl<T: JsonSchema> OpenApiPart for Query<T> {
@@ -112,7 +113,6 @@ described!(A, B);
 described!(A, B, C);
 
 impl ApiRouter {
-    /// Returns the OpenAPI document.
     fn document(self) -> Value {
         let mut settings = SchemaSettings::draft2020_12();
         settings.definitions_path = "/components/schemas".into();

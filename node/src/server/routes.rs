@@ -1,4 +1,5 @@
-//! Handler of each call of the API. The compiler compares its types with those in the [table](baton_api::routes).
+//! Maps each endpoint of the API to its handler. The compiler checks the handler's types against
+//! the [route table](baton_api::routes).
 
 use axum::Json;
 use axum::extract::State;
@@ -18,10 +19,9 @@ use baton_api::export::Export;
 use baton_api::routes::ApiRoute;
 use baton_api::{routes, view};
 
-/// Published description of the API. A test in `openapi` compares it with the handlers.
+/// The published OpenAPI document. A test in `openapi` compares it with the handlers.
 const OPENAPI: &str = include_str!("../../../docs/openapi.json");
 
-/// Calls of the API.
 pub(super) struct ApiRouter {
     pub(super) endpoints: RecordingRouter<ApiState>,
     #[cfg(test)]
@@ -43,7 +43,7 @@ impl ApiRouter {
         }
     }
 
-    /// Adds a call. Its handler must take and return the types of the route.
+    /// Adds an endpoint. Its handler must take and return the types of the route.
     fn add<H, T, Arguments, I, A>(mut self, route: ApiRoute<I, A>, handler: H) -> Self
     where
         H: Handler<T, ApiState>

@@ -1,4 +1,5 @@
-//! Types that a handler takes and returns, so that the compiler can compare them with those of its route.
+//! Marker traits for the types that a handler takes and returns, so that the compiler can check
+//! them against its route.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -9,7 +10,7 @@ use super::handlers::{Body, Query};
 use baton_api::error::ApiError;
 use baton_api::routes::EventStreamBody;
 
-/// Arguments of a handler whose body or query is an `Input`.
+/// Implemented for the argument tuples of handlers whose body or query string is an `Input`.
 pub(super) trait Takes<Input> {}
 
 impl Takes<()> for () {}
@@ -21,14 +22,14 @@ impl<S, I> Takes<I> for (State<S>, Query<I>) {}
 impl<S, P, I> Takes<I> for (State<S>, Path<P>, Query<I>) {}
 impl<S, I> Takes<I> for (State<S>, Query<I>, HeaderMap) {}
 
-/// Result of a handler that gives the client an `Answer`.
+/// Implemented for the results of handlers whose response body is an `Answer`.
 pub(super) trait Returns<Answer> {}
 
 impl<A> Returns<A> for Json<A> {}
 impl Returns<EventStreamBody> for EventStream {}
 impl<A, T: Returns<A>> Returns<A> for Result<T, ApiError> {}
 
-/// Function with these arguments that returns a future.
+/// An async function with these arguments.
 pub(super) trait Signature<Arguments> {
     type Output;
 }

@@ -1,4 +1,4 @@
-//! Views of the only node of a mesh.
+//! Tests of the API's views, on a mesh with a single node.
 
 use std::time::Duration;
 
@@ -31,14 +31,15 @@ fn root() -> SecretKey {
     SecretKey::from_seed([1; 32])
 }
 
-/// Node `web1`, which leads its log and is in the group `web`. Its disk writes at once.
+/// The node `web1`, which is the leader and is in the group `web`. Its disk writes complete at
+/// once.
 struct Founder {
     node: Node,
     now: Instant,
 }
 
 impl Founder {
-    /// Founds a mesh. The node reads a balancer in front of the groups in `watches`.
+    /// Founds a mesh. The node polls a balancer for the groups in `watches`.
     fn new(watches: Vec<GroupName>) -> Self {
         let key = SecretKey::from_seed([2; 32]);
         let node = NodeId(key.public());

@@ -1,4 +1,5 @@
-//! Sign-in of operators. Whoever can use the API's socket gets a link, which a browser exchanges for a session.
+//! Sign-in to the web page. Anyone who can use the API socket can get a one-time link, which a
+//! browser exchanges for a session.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -17,19 +18,18 @@ use baton_api::monitoring::SignInLink;
 use baton_files::file::replace_private;
 use baton_host::{clock, keys};
 
-/// Time in which a link must be opened.
 const LINK_TTL: Duration = Duration::from_secs(5 * 60);
 
-/// Time for which a person stays signed in.
 const SESSION_TTL: Duration = Duration::from_secs(3_600);
 
-/// Number of links, and of sessions. A further one ends the oldest.
+/// Applies to links and to sessions separately. A further one evicts the oldest.
 const SECRETS_MAX: usize = 32;
 
-/// File in the data directory of a node that has never shown its page without a sign-in.
+/// File in the data directory. It marks a node whose web page has always required a sign-in.
 const SIGN_IN_MARKER_FILE: &str = "web-sign-in";
 
-/// Returns whether the page needs a sign-in by default. The first start of a node decides that, so an upgrade changes nothing.
+/// Returns whether the page requires a sign-in by default. A node's first start decides that, so an
+/// upgrade changes nothing.
 pub(crate) fn is_new_installation(data_dir: &Path) -> bool {
     let (mark, is_first_start) =
         (data_dir.join(SIGN_IN_MARKER_FILE), !data_dir.join(STATE_FILE).exists());
@@ -39,7 +39,7 @@ pub(crate) fn is_new_installation(data_dir: &Path) -> bool {
     is_first_start || mark.exists()
 }
 
-/// Session, as the browser keeps it.
+/// A session, as the browser stores it.
 #[derive(Debug, Serialize)]
 pub(crate) struct WebSession {
     token: String,
@@ -47,7 +47,8 @@ pub(crate) struct WebSession {
     seconds: u64,
 }
 
-/// Secrets that stand for people, the oldest first. Only hashes are kept, and their comparison takes constant time.
+/// Secrets that identify admins, oldest first. Only hashes are stored, and they are compared in
+/// constant time.
 #[derive(Debug, Default)]
 struct SecretStore(VecDeque<(blake3::Hash, String, Instant)>);
 
@@ -82,12 +83,13 @@ struct WebAuthState {
     sessions: SecretStore,
 }
 
-/// Links and sessions of one node. They end with the daemon. Cheap to clone.
+/// The links and sessions of one node. They are lost when the daemon stops. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct WebAuth(Arc<Mutex<WebAuthState>>);
 
 impl WebAuth {
-    /// Opens the port of the page. An error goes to the log, and to whoever asks for a link.
+    /// Binds the port of the web page. An error is logged, and returned to anyone who requests a
+    /// link.
     pub(crate) async fn bind(&self, address: SocketAddr) -> Option<TcpListener> {
         let bound = TcpListener::bind(address).await.map_err(|error| {
             format!("the web page cannot use {address}: {error}. Set web_listen in /etc/baton/node.toml, and run: baton config reload")
@@ -97,7 +99,6 @@ impl WebAuth {
         bound.ok()
     }
 
-    /// Makes a link for a person.
     pub(crate) fn create_link(&self, user: String) -> Result<SignInLink, ApiError> {
         let mut state = self.lock();
         let off = || {
@@ -124,7 +125,6 @@ impl WebAuth {
         self.lock().sessions.revoke(token);
     }
 
-    /// Returns the person of a session.
     pub(crate) fn session_user(&self, token: &str) -> Result<String, ApiError> {
         self.lock()
             .sessions

@@ -1,4 +1,5 @@
-//! Changes of a page, as server-sent events. Each event has the sections that differ from the last one.
+//! Live updates of a page, as server-sent events. Each event carries only the sections that have
+//! changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,15 +20,16 @@ use crate::server::handlers::Query;
 use baton_api::error::ApiError;
 use baton_api::view::Overview;
 
-/// Number of servers above which updates come less often, because each one renders and sends the table of all servers.
+/// Above this number of servers, updates are less frequent, because each one renders and sends the
+/// table of all servers.
 const MANY_SERVERS: usize = 100;
 
-/// Returns the pause between two updates. Changes in between are joined, so their number does not matter.
+/// Changes between two updates are merged, so their number does not matter.
 fn update_interval(overview: &Overview) -> Duration {
     Duration::from_millis(if overview.servers.len() > MANY_SERVERS { 1_000 } else { 500 })
 }
 
-/// Latest overview, which all browsers share. Without a browser, nothing is computed.
+/// The latest overview, shared by all browsers. Nothing is computed while no browser is connected.
 pub(super) struct OverviewCache {
     backend: Arc<dyn WebBackend>,
     last: Mutex<Option<(Instant, Arc<Overview>)>>,
@@ -56,17 +58,17 @@ pub(super) struct StreamQuery {
     page: String,
 }
 
-/// Event for the browser. One without changes shows that the connection works.
+/// An update without changes serves as a keep-alive.
 #[derive(Serialize)]
 struct PageUpdate {
     title: String,
     /// Ids of all sections, in order.
     order: Vec<String>,
-    /// HTML of those that have changed.
+    /// HTML of the sections that have changed, by id.
     changed: BTreeMap<String, String>,
 }
 
-/// Page that is open in one browser.
+/// A page that is open in one browser.
 struct Viewer {
     cache: Arc<OverviewCache>,
     page: Page,
@@ -114,6 +116,6 @@ pub(super) async fn stream(
         Some((Event::default().json_data(viewer.next().await?), viewer))
     });
     let updates = updates.take_while(move |_| std::future::ready(ui.authorize(&headers).is_ok()));
-    // Without this header, nginx in front of the page would hold the events back.
+    // Without this header, an nginx in front of the page would buffer the events.
     Ok(([("x-accel-buffering", "no")], Sse::new(updates)))
 }

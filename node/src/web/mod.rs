@@ -1,9 +1,7 @@
-//! Web page of a node: rendered here, and kept current by server-sent events. Without a sign-in, it gives no orders,
-//! and by default shows nothing.
+//! The node's web page. It is rendered on the server, and kept up to date by server-sent events.
+//! Without a sign-in it accepts no commands, and by default shows nothing.
 //!
-//! * `pages`: HTML of each view; `live`: changes for the browsers that have a page open
-//! * `guard`: protection against other sites in the same browser
-//! * `page.js`, `page.css`: the only other files. They are part of the program, and need no build
+//! `page.js` and `page.css` are embedded in the binary, and need no build step.
 
 mod live;
 mod pages;
@@ -32,15 +30,13 @@ use baton_api::view::Overview;
 use live::OverviewCache;
 use pages::Page;
 
-/// Bytes of a request's body.
 const BODY_BYTES_MAX: usize = 4 * 1024;
 
-/// Mesh that a page shows: that of the daemon, or a simulated one.
+/// The mesh that the page shows: the daemon's, or a simulated one.
 pub trait WebBackend: Send + Sync {
-    /// Returns the present state.
     fn overview(&self) -> BoxFuture<'_, Result<Overview, ApiError>>;
 
-    /// Gives an order that a person has confirmed.
+    /// Submits an action that an admin has confirmed.
     fn act(
         &self,
         group: GroupName,
@@ -73,19 +69,19 @@ pub struct WebUi {
 }
 
 impl WebUi {
-    /// Creates the site. Browsers may ask for it under `names`, as localhost, and by an IP address.
+    /// Browsers may request the page as localhost, by IP address, or under one of `names`.
     pub fn new(backend: Arc<dyn WebBackend>, auth: WebAuth, names: Vec<String>) -> Self {
         let cache = Arc::new(OverviewCache::new(Arc::clone(&backend)));
         Self { backend, cache, auth, host_names: names.into(), needs_sign_in: false }
     }
 
-    /// Returns the site that shows the mesh only to people who have signed in, or to all.
+    /// Sets whether the mesh is shown only to admins who have signed in.
     #[must_use]
     pub fn with_sign_in_required(self, needs_sign_in: bool) -> Self {
         Self { needs_sign_in, ..self }
     }
 
-    /// Refuses a browser that may not see the mesh.
+    /// Rejects a browser that may not see the mesh.
     fn authorize(&self, headers: &HeaderMap) -> Result<(), ApiError> {
         if self.needs_sign_in {
             self.auth.session_user(session_token(headers)).map(drop)
@@ -94,7 +90,7 @@ impl WebUi {
         }
     }
 
-    /// Answers browsers while the returned future is polled. `extra_routes` has further paths for the same port.
+    /// Serves the page. `extra_routes` has additional routes for the same port.
     pub async fn serve(self, listener: TcpListener, extra_routes: Router) {
         let file = |kind: &'static str, text: &'static str| {
             get(async move || ([(CONTENT_TYPE, kind)], text))
@@ -116,7 +112,8 @@ impl WebUi {
 }
 
 async fn page(State(ui): State<WebUi>, uri: Uri) -> Result<Response, ApiError> {
-    // A browser cannot send the token with this request. The script fills the frame.
+    // A browser cannot send the token with a page load, so this returns an empty frame that the
+    // script fills.
     if ui.needs_sign_in {
         return Ok(Html(Page::from_path(uri.path()).document(None).into_string()).into_response());
     }
@@ -149,7 +146,8 @@ async fn act(
     ui.backend.act(parse_param(&group)?, ActionRequest { person, ..request }).await.map(Json)
 }
 
-/// Returns the token of a session. It is no cookie, because a browser would also send that to all other ports of localhost.
+/// The token is not a cookie, because a browser would also send a cookie to all other ports of
+/// localhost.
 fn session_token(headers: &HeaderMap) -> &str {
     let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     value.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default()

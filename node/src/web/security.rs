@@ -1,4 +1,4 @@
-//! Protection of the page against other sites that are open in the same browser.
+//! Middleware that protects the page from other sites that are open in the same browser.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
-/// Headers of every answer. The page loads nothing from other hosts, runs no inline script, and appears in no frame.
+/// Sent with every response. The page loads nothing from other hosts, runs no inline script, and
+/// cannot be framed.
 const SECURITY_HEADERS: [(HeaderName, &str); 4] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -20,8 +21,8 @@ const SECURITY_HEADERS: [(HeaderName, &str); 4] = [
     (header::CACHE_CONTROL, "no-store"),
 ];
 
-/// Refuses requests for unknown names. Another site could point its own name at this address, and would then be allowed to read
-/// the page (DNS rebinding).
+/// Rejects requests for unknown host names. Otherwise another site could point its own name at this
+/// address, and read the page (DNS rebinding).
 pub(super) async fn check(
     State(names): State<Arc<[String]>>,
     request: Request,

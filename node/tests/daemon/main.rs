@@ -1,4 +1,4 @@
-//! Parts of the daemon with real sockets and processes.
+//! Tests of parts of the daemon with real sockets and processes.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

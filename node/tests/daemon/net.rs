@@ -10,7 +10,8 @@ use tokio::time::timeout;
 
 const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Time for handshakes in tests that are not about their limit. All nodes share one thread of a busy machine.
+/// For tests that are not about the handshake timeout. All nodes share one thread on a busy
+/// machine.
 const LONG_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(120);
 
 struct TestNode {
@@ -83,7 +84,8 @@ async fn leader_accepts_connections_from_hundreds_of_members() {
         member.handle.dial(address(&leader), Some(leader.id));
         let id = expect_connected(&mut leader).await;
         leader.net.handle.admit(id);
-        // A node can admit only a peer that it knows to be connected. It would cut this one off after `DEFAULT_OPEN_TIMEOUT`.
+        // A node can admit only a peer that it knows to be connected. Without admission, it would
+        // disconnect the leader after `DEFAULT_OPEN_TIMEOUT`.
         let event = timeout(EVENT_TIMEOUT, member.events.recv()).await.unwrap();
         assert!(matches!(event, Some(NetEvent::Connected { .. })), "{event:?}");
         member.handle.admit(leader.id);
@@ -133,7 +135,8 @@ async fn simultaneous_dials_leave_one_pair_of_connections() {
     a.net.handle.dial(address(&b), Some(b.id));
     b.net.handle.dial(address(&a), Some(a.id));
     let mut up = 0_i32;
-    // The first pair may be replaced, so this waits for two quiet seconds with a pair.
+    // The first pair of connections may be replaced, so wait until a pair has been up for two
+    // seconds without events.
     while let Ok(event) =
         timeout(if up == 0 { EVENT_TIMEOUT } else { Duration::from_secs(2) }, next_event(&mut a))
             .await
@@ -172,7 +175,7 @@ async fn dialing_a_connected_node_again_keeps_its_connections() {
 #[tokio::test]
 async fn a_frame_over_the_limit_ends_the_connection() {
     let (a, mut b) = pair().await;
-    // Otherwise the missing proof would end the connection, whatever the size of the frame.
+    // Without admission the connection would end anyway, whatever the size of the frame.
     a.net.handle.admit(b.id);
     b.net.handle.admit(a.id);
     a.net.handle.send_control(b.id, vec![0; 2 << 20]);
@@ -276,7 +279,7 @@ async fn bind_waits_for_a_port_that_is_being_closed() {
     let listen = vec![closing.local_addr().unwrap()];
     let config =
         NetConfig { key_seed: [5; 32], listen: listen.clone(), open_timeout: DEFAULT_OPEN_TIMEOUT };
-    // The start comes first, and runs until it has to wait.
+    // `Net::start` is polled first, and runs until it has to wait.
     let (net, ()) = tokio::join!(Net::start(config), async { drop(closing) });
     assert_eq!(net.unwrap().handle.listen_addresses(), listen);
 }

@@ -1,6 +1,7 @@
-//! Tests of services as real processes: which survive, which end, and what is reported about them.
+//! Tests of services as real processes: which processes survive, which are stopped, and what is
+//! reported about them.
 //!
-//! The shim is the example `shim`; `cargo test -p baton-node` builds it before this runs.
+//! The shim is the example `shim`, which `cargo test -p baton-node` builds before these tests run.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,8 +22,8 @@ use rustix::process::{Pid, Signal, kill_process};
 const SIGTERM: i32 = 15;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Directory and handle of a service. On drop, even in a test that fails, it ends the service and the shim by
-/// their recorded identities.
+/// Directory and handle of a service. On drop, even in a failing test, it kills the service and the
+/// shim by their recorded identities.
 struct ServiceFixture {
     dir: tempfile::TempDir,
     handle: ServiceHandle,
@@ -412,7 +413,7 @@ async fn shim_exits_after_sigterm_only_once_its_service_has_exited() {
     );
 }
 
-/// This is the case when baton is removed from a server, and its last service ends later.
+/// This happens when baton is removed from a server, and its last service exits later.
 #[tokio::test]
 async fn shim_exits_without_a_service_and_a_daemon() {
     let mut fixture = ServiceFixture::new();
@@ -459,7 +460,7 @@ async fn shim_recreates_its_deleted_socket() {
     assert_eq!((status.shim_pid, pid_of(&status)), (shim.pid, Some(pid)));
 }
 
-/// The daemon here is a process of its own (this test, started once more), which is killed with its whole
+/// The daemon here is a separate process (this test, started again), which is killed with its whole
 /// process group.
 #[tokio::test]
 async fn a_killed_daemon_takes_nothing_along() {

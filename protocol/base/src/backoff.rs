@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-/// Pauses before the attempts after a failure. Each pause is twice as long as the one before, up to a maximum.
+/// Delay between retries. The delay doubles with each failure, up to a maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     initial: Duration,
@@ -11,18 +11,17 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Creates a back-off without failures.
     pub const fn new(initial: Duration, max: Duration) -> Self {
         Self { initial, max, failures: 0 }
     }
 
-    /// Returns the pause that follows the next failure.
+    /// Returns the delay that follows the next failure.
     pub fn delay(&self) -> Duration {
         let doubled = 1_u32.checked_shl(self.failures).unwrap_or(u32::MAX);
         self.initial.saturating_mul(doubled).min(self.max)
     }
 
-    /// Counts a failure, and returns the pause before the next attempt.
+    /// Counts a failure, and returns the delay before the next attempt.
     pub fn fail(&mut self) -> Duration {
         let delay = self.delay();
         self.failures = self.failures.saturating_add(1);
@@ -34,7 +33,6 @@ impl Backoff {
         self.failures
     }
 
-    /// Forgets the failures after a success.
     pub fn reset(&mut self) {
         self.failures = 0;
     }

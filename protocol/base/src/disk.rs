@@ -1,7 +1,8 @@
 //! Data that a node keeps across restarts: a small key-value store, written in atomic batches.
 //!
-//! A machine that may send a message only after some data is on disk emits a [`WriteBatch`] with a [`WriteToken`]. It
-//! holds the message back until the driver confirms that token. Each stored value is read once, at startup.
+//! A state machine that may send a message only after some data is on disk emits a [`WriteBatch`]
+//! with a [`WriteToken`]. It holds the message back until the driver (the daemon or the simulator)
+//! confirms that token. Each stored value is read once, at startup.
 
 use std::sync::Arc;
 
@@ -9,28 +10,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{GroupName, LogIndex};
 
-/// Key in the store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum DiskKey {
     /// Hard state of the consensus: term, vote and commit index.
     HardState,
-    /// Snapshot of the consensus: its log index and the fleet state at that index.
+    /// Snapshot of the consensus: its log index and the cluster state at that index.
     Snapshot,
     /// Entry of the consensus log.
     Entry(LogIndex),
     /// Identity of the voter that this disk belongs to, if any.
     Voter,
-    /// Fleet state of a node that is not a voter, with its log index.
+    /// Cluster state of a node that is not a voter, with its log index.
     ClusterState,
     /// Journal of the agent for one group: what it has done and its next planned step.
     Journal(GroupName),
     /// Incarnation of the node, incremented at each start.
     Incarnation,
-    /// Peers that the node has met, so that it finds the mesh again without its bootstrap addresses.
+    /// Peers that the node has met, so that it finds the mesh again without its bootstrap
+    /// addresses.
     AddressBook,
-    /// Permit for maintenance under which the node's services are, or may be, withdrawn from their balancers.
+    /// Permit for maintenance under which the node's services are, or may be, withdrawn from their
+    /// balancers.
     Maintenance,
-    /// Orders to remove servers that the log does not have yet.
+    /// Operator commands to remove servers that are not in the log yet.
     Removals,
     /// Last takeover of the mesh by one server.
     Takeover,

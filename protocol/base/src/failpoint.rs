@@ -1,7 +1,8 @@
-//! Named points between two steps, where a test stops a daemon in order to kill it there.
+//! Failpoints: named points between two steps, where a test can pause a daemon and kill it to test
+//! crash recovery.
 //!
-//! Failpoints exist only with the feature `failpoints`, which `baton-broken` enables for its own build of the
-//! daemon. In the shipped binary, [`reach`] compiles to nothing.
+//! Failpoints exist only with the feature `failpoints`, which `baton-broken` enables for its own
+//! build of the daemon. In the shipped binary, [`reach`] compiles to nothing.
 
 /// Point in the code, named after the last completed step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,7 +11,7 @@ pub enum Failpoint {
     Granted,
     /// The log records the permit as begun; the node's journal does not yet.
     Begun,
-    /// The journal records it too; no disruptive step was taken yet.
+    /// The journal also records the permit as begun; no disruptive step was taken yet.
     BegunRecorded,
     /// The balancer was told to drain.
     Draining,
@@ -34,7 +35,7 @@ pub enum Failpoint {
     Proven,
     /// The log has closed the permit; the journal has not.
     Closed,
-    /// The new instance is proven ready in the spare slot; nobody knows yet.
+    /// The new instance is proven ready in the spare slot; this was not reported yet.
     Prepared,
     /// The journal names the other slot; the balancer was not told yet.
     Shifted,
@@ -46,7 +47,7 @@ pub enum Failpoint {
     Synced,
     /// The release is at its final path; nobody was notified yet.
     Renamed,
-    /// The engine has read the layers of an image, but not its manifest.
+    /// The container engine has read the layers of an image, but not its manifest.
     HalfLoaded,
     /// The last chunk that only the origin had has reached another node.
     SeededOnce,
@@ -58,9 +59,9 @@ pub enum Failpoint {
     TaskEnded,
     /// The log records maintenance as begun; the node's journal does not yet.
     MaintenanceBegun,
-    /// The journal records it too; the services are still in use.
+    /// The journal also records the maintenance as begun; the services are still in use.
     MaintenanceRecorded,
-    /// The work is over; the services are still withdrawn.
+    /// The maintenance work is done; the services are still withdrawn from their balancers.
     MaintenanceOver,
     /// The services are ready and in use again; the log does not know yet.
     MaintenanceRestored,
@@ -69,7 +70,6 @@ pub enum Failpoint {
 }
 
 impl Failpoint {
-    /// All failpoints.
     pub const ALL: [Self; 30] = [
         Self::Granted,
         Self::Begun,

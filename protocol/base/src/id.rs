@@ -1,4 +1,5 @@
-//! Names and numbers that identify things. Each has its own type, so that one cannot be mistaken for another.
+//! Names and numbers that identify things. Each has its own type, so that one cannot be mistaken
+//! for another.
 
 use core::cmp::Ordering;
 use core::fmt;
@@ -10,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::NAME_BYTES_MAX;
 
-/// Reason why text is not a valid name or id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
-    /// The name is empty, too long, starts with one of `. _ -`, or has characters other than `a-z A-Z 0-9 . _ -`.
+    /// The name is empty, too long, starts with one of `. _ -`, or has characters other than
+    /// `a-z A-Z 0-9 . _ -`.
     #[error(
         "\"{0}\" is not a name: use 1 to {NAME_BYTES_MAX} of a-z A-Z 0-9 . _ -, the first a letter or digit"
     )]
@@ -46,7 +47,6 @@ macro_rules! name {
         }
 
         impl $name {
-            /// Returns the name as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -119,10 +119,11 @@ name!(/// Version of a release, as people write it.
     Version);
 
 impl Version {
-    /// Parses a version as people and tags spell it: `v1.2.3+build.5` and `release/2026-12` get dashes.
+    /// Parses a version as users and git tags spell it. `+` and `/` become dashes, as in
+    /// `v1.2.3+build.5` and `release/2026-12`.
     ///
     /// # Errors
-    /// The text is no name even so.
+    /// The text is not a valid name even after that replacement.
     pub fn parse_lenient(text: &str) -> Result<Self, IdError> {
         text.trim().replace(['+', '/'], "-").parse().or_else(|_| text.parse())
     }
@@ -134,8 +135,9 @@ macro_rules! bytes32 {
         #[derive(Clone, Copy, PartialEq, Eq, Hash)]
         pub struct $name(pub [u8; 32]);
 
-        // Same order as that of the bytes. Comparing the first eight bytes as one number is faster: keys and
-        // hashes nearly always differ there, and most lookups of a node are in maps of them.
+        // Same order as that of the bytes. Comparing the first eight bytes as one number is faster:
+        // keys and hashes nearly always differ there, and most lookups of a node are in maps of
+        // them.
         impl Ord for $name {
             #[inline]
             fn cmp(&self, other: &Self) -> Ordering {
@@ -155,7 +157,7 @@ macro_rules! bytes32 {
         }
 
         impl $name {
-            /// Returns the first ten hexadecimal digits, for people.
+            /// Returns the first ten hexadecimal digits, for display.
             pub fn short(&self) -> String {
                 let mut hex = HEXLOWER.encode(&self.0);
                 hex.truncate(10);
@@ -185,7 +187,7 @@ macro_rules! bytes32 {
             }
         }
 
-        // Text in formats that people read (JSON), 32 bytes elsewhere.
+        // Hexadecimal text in human-readable formats (JSON), 32 raw bytes elsewhere.
         impl Serialize for $name {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 if serializer.is_human_readable() {
@@ -240,7 +242,6 @@ macro_rules! number {
         pub struct $name(pub u64);
 
         impl $name {
-            /// Returns the number that follows.
             #[must_use]
             pub fn next(self) -> Self {
                 Self(self.0.saturating_add(1))
@@ -275,13 +276,13 @@ number!(/// Term of the log. Each term has at most one leader.
 number!(/// Number of a person's request while it waits for its answer.
     RequestId);
 
-/// Boot of a machine, by the random number that its kernel gives to each boot.
+/// Identifies one boot of a machine: the random number that its kernel generates for each boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct BootId(pub u128);
 
-/// Round in which a leader asks all members for evidence. Answers to a later round show a later state, because a round
-/// of a newer term is always later.
+/// Round in which a leader requests health reports from all members. Responses to a later round
+/// show a later state, because a round of a newer term always sorts later.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -301,7 +302,8 @@ impl Round {
 }
 
 impl Incarnation {
-    /// Returns the incarnation of the next start. `random` tells apart daemons that start on copies of one disk.
+    /// Returns the incarnation of the next start. `random` distinguishes daemons that start on
+    /// copies of one disk.
     pub fn next_start(self, random: u32) -> Self {
         Self(
             self.without_random_part()
@@ -347,7 +349,8 @@ impl FromStr for RolloutId {
 #[serde(transparent)]
 pub struct MaintenanceId(pub LogIndex);
 
-/// Permit, identified by the log index of its grant and its position among the grants of that entry.
+/// Permit, identified by the log index of its grant and its position among the grants of that
+/// entry.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -376,23 +379,24 @@ impl FromStr for PermitId {
     }
 }
 
-/// Name of the gate that a person passes. No server measures it.
+/// Name of the manual approval gate. An admin passes it, and no server measures it.
 const APPROVAL: &str = "approval";
 
 impl GateName {
-    /// Returns whether the name is that of no gate: people write `none` to remove all gates.
+    /// Returns whether the name is `none`, which users write to remove all gates.
     pub fn is_none(&self) -> bool {
         self.as_str() == "none"
     }
 
-    /// Returns whether a person passes this gate.
+    /// Returns whether this is the manual approval gate.
     pub fn is_approval(&self) -> bool {
         self.as_str() == APPROVAL
     }
 }
 
 impl RevisionId {
-    /// Stands for the settings of a process about which nothing is known. They differ from all others.
+    /// Placeholder for the revision of a process whose settings are unknown. It differs from every
+    /// real revision.
     pub const UNKNOWN: Self = Self(u64::MAX);
 }
 

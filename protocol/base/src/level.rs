@@ -1,4 +1,8 @@
-//! Levels: the formats and rules that a daemon understands, and that a mesh uses. See `docs/reference/formats.md`.
+//! Compatibility levels. A level is a numbered set of byte formats and of rules for applying the
+//! log.
+//!
+//! A daemon understands all levels up to its highest one, and a mesh uses one level at a time. See
+//! `docs/reference/formats.md`.
 
 use core::fmt;
 use core::str::FromStr;
@@ -10,22 +14,27 @@ use serde::{Deserialize, Serialize};
 pub struct Level(pub u8);
 
 impl Level {
-    /// Level of the daemons that know nothing of levels.
+    /// Level of the daemons that predate levels.
     pub const LOWEST: Self = Self(2);
-    /// Level from which maintenance has a kind, and a mesh can begin with an earlier state.
+    /// From this level on, maintenance has a kind, and a new mesh can start from an earlier state.
     pub const THIRD: Self = Self(3);
-    /// Level from which the leader judges what users get, and groups are independent.
+    /// From this level on, the leader evaluates the responses that visitors get, and groups are
+    /// independent.
     pub const FOURTH: Self = Self(4);
-    /// Level from which a release records what went into its build, and containers keep their data.
+    /// From this level on, a release records the inputs of its build, and containers keep their
+    /// data.
     pub const FIFTH: Self = Self(5);
-    /// Level from which a repeated order follows its rollout, and one deployment can have a consent to downtime.
+    /// From this level on, a repeated operator command follows its rollout, and a single deployment
+    /// can allow downtime.
     pub const SIXTH: Self = Self(6);
-    /// Level from which a new server waits while the files of its group are on one other server alone.
+    /// From this level on, a new server waits while only one other server has the files of its
+    /// group.
     pub const SEVENTH: Self = Self(7);
-    /// Highest level that this program understands.
+    /// Highest level that this binary understands.
     pub const HIGHEST: Self = Self::SEVENTH;
 
-    /// Returns the level that can read a frame. A frame that no level can read counts as one of the lowest.
+    /// Returns the lowest level that can read `frame`. A frame without a valid version byte counts
+    /// as the lowest level.
     pub fn for_frame(frame: &[u8]) -> Self {
         frame.first().and_then(|version| Self::from_version(*version)).unwrap_or_default()
     }
@@ -39,7 +48,8 @@ impl Level {
         }
     }
 
-    /// Returns the first byte of the frames of this level, which is also the number in the name of its network protocol.
+    /// Returns the first byte of the frames of this level, which is also the number in the name of
+    /// its network protocol.
     pub fn version(self) -> u8 {
         if self <= Self::LOWEST { 1 } else { self.0 }
     }
@@ -49,14 +59,14 @@ impl Level {
         (Self::LOWEST.0..=self.0).rev().map(Self)
     }
 
-    /// Names the features that a mesh gets from this level to `higher`.
+    /// Describes the features that a mesh gains by going from this level to `higher`.
     pub fn features_up_to(self, higher: Self) -> Vec<&'static str> {
         let new = FEATURES.iter().filter(|(level, _)| self < *level && *level <= higher);
         new.map(|(_, feature)| *feature).collect()
     }
 }
 
-/// Features that people get with a level.
+/// User-visible features, each with the level that introduces it.
 const FEATURES: [(Level, &str); 26] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (

@@ -1,6 +1,8 @@
-//! Vocabulary of all crates in `protocol/`: ids, time, the byte format with its levels, and limits.
+//! Basic types that all crates in `protocol/` share: ids, time, the byte format with its
+//! compatibility levels, and limits.
 //!
-//! Start with [`machine::Machine`], the interface of each state machine, and then [`codec`]. Nothing here does I/O or reads a clock.
+//! Start with [`machine::Machine`], the interface of each state machine, and then [`codec`].
+//! Nothing here does I/O or reads a clock.
 
 pub mod assertion;
 pub mod backoff;

@@ -1,9 +1,10 @@
-//! Limits that a node enforces on its peers and on itself. Whatever exceeds a limit is rejected and reported;
-//! nothing grows without a limit.
+//! Limits that a node enforces on its peers and on itself. Whatever exceeds a limit is rejected and
+//! reported; nothing grows without a limit.
 
 use core::time::Duration;
 
-/// Maximum size of a frame that is read, in bytes. Larger manifests and fleet snapshots are sent in pieces.
+/// Maximum size of a frame that is decoded, in bytes. Larger manifests and snapshots of the cluster
+/// state are sent in pieces.
 pub const DECODE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Maximum size of a control frame from a peer, in bytes. Control frames carry no bulk data.
@@ -15,14 +16,16 @@ pub const CHUNK_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum size of a manifest, in bytes: about a million small files. It is assembled in memory.
 pub const MANIFEST_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// Maximum size of one piece of a manifest, in bytes: FastCDC's upper bound at the smallest average used.
+/// Maximum size of one piece of a manifest, in bytes: FastCDC's upper bound at the smallest average
+/// used.
 pub const MANIFEST_PIECE_BYTES_MAX: usize = 256 * 1024;
 
-/// Maximum number of manifest pieces in one header: the largest manifest in pieces of average size, and half
-/// as many again. Keeps a header under a quarter of a control frame.
+/// Maximum number of manifest pieces in one header: 1.5 times what the largest manifest needs in
+/// pieces of average size. Keeps a header under a quarter of a control frame.
 pub const MANIFEST_PIECES_MAX: usize = 3072;
 
-/// Maximum length of a path in a release, in bytes. The store prepends its directory, and the kernel takes 4096.
+/// Maximum length of a path in a release, in bytes. The store prepends its directory, and the
+/// kernel takes 4096.
 pub const PATH_BYTES_MAX: usize = 2048;
 
 /// Maximum length of one path component, in bytes, as on Linux file systems.
@@ -31,16 +34,17 @@ pub const PATH_COMPONENT_BYTES_MAX: usize = 255;
 /// Maximum size of `baton.toml`, in bytes.
 pub const SERVICE_FILE_BYTES_MAX: usize = 256 * 1024;
 
-/// Size of one piece of a fleet snapshot on the wire, in bytes.
+/// Size of one piece of a cluster state snapshot on the wire, in bytes.
 pub const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 
 /// Number of committed entries kept in memory for followers, and of entries between two snapshots.
 pub const LOG_TAIL_ENTRIES: usize = 4096;
 
-/// Maximum size of those entries, in bytes. With commands of the usual size, their number is reached first.
+/// Maximum total size of the committed entries kept in memory, in bytes. With commands of the usual
+/// size, `LOG_TAIL_ENTRIES` is reached first.
 pub const LOG_TAIL_BYTES: usize = 16 * 1024 * 1024;
 
-/// Maximum number of entries in one answer to a follower.
+/// Maximum number of entries in one response to a follower.
 pub const ENTRIES_PER_FRAME: usize = 256;
 
 /// Maximum size of one command in the log, in bytes.
@@ -67,7 +71,7 @@ pub const NAME_BYTES_MAX: usize = 64;
 /// Maximum length of a reason or error text that a node sends to the mesh, in bytes.
 pub const REASON_BYTES_MAX: usize = 2_000;
 
-/// Maximum number of tasks that a release brings.
+/// Maximum number of tasks in one release.
 pub const TASKS_MAX: usize = 16;
 
 /// Maximum number of watched balancers for one group.
@@ -76,31 +80,32 @@ pub const WATCHERS_MAX: usize = 16;
 /// Maximum number of domains of one group.
 pub const DOMAINS_MAX: usize = 20;
 
-/// Maximum number of servers that are read from a balancer for one group, so that they fit into a report.
+/// Maximum number of servers that are read from a balancer for one group, so that they fit into a
+/// report.
 pub const BALANCER_SERVERS_MAX: usize = 4_096;
 
-/// Maximum length of a server state as the balancer calls it, in bytes.
+/// Maximum length of the name that a balancer gives to a server's state, in bytes.
 pub const BALANCER_STATE_BYTES_MAX: usize = 64;
 
-/// Longest time limit of one measurement of a gate.
+/// Maximum timeout for one measurement of a gate.
 pub const GATE_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
-/// Maximum age of the health evidence on which a permit is granted or begun.
+/// Maximum age of the health reports on which a permit is granted or begun.
 pub const HEALTH_REPORT_AGE_MAX: Duration = Duration::from_secs(3);
 
-/// Workers of one release. Each has a unit, whose state is read at every probe.
+/// Maximum number of workers in one release. Each has a unit, whose state is read at every probe.
 pub const WORKERS_MAX: usize = 16;
 
-/// Directories in `writable` of one release.
+/// Maximum number of `writable` directories in one release.
 pub const WRITABLE_MAX: usize = 16;
 
-/// Paths of `[ready] pages`.
+/// Maximum number of paths in `[ready] pages`.
 pub const PAGES_MAX: usize = 16;
 
-/// Bytes of one of these paths.
+/// Maximum length of one path in `[ready] pages`, in bytes.
 pub const PAGE_BYTES_MAX: usize = 256;
 
-/// Maximum number of scheduled jobs that a release brings. Each is in the release's header.
+/// Maximum number of scheduled jobs in one release. Each is in the release's header.
 pub const JOBS_MAX: usize = 64;
 
 /// Maximum length of the schedule of a job, in bytes.
@@ -109,7 +114,7 @@ pub const SCHEDULE_BYTES_MAX: usize = 256;
 /// Number of results that the log remembers for each job of a group.
 pub const JOB_HISTORY: usize = 10;
 
-/// Time that a job has to end after its timeout, before it is killed.
+/// Time that a job gets to exit after it has timed out, before it is killed.
 pub const JOB_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of variables of a group, and of its `vars`.
@@ -121,7 +126,8 @@ pub const VARIABLE_NAME_BYTES_MAX: usize = 128;
 /// Maximum length of the value of a variable, in bytes. A chain of certificates fits.
 pub const VARIABLE_BYTES_MAX: usize = 32 * 1024;
 
-/// Maximum size of all variables and `vars` of a group, with their names and their encryption, in bytes.
+/// Maximum size of all variables and `vars` of a group, with their names and their encryption, in
+/// bytes.
 pub const SETTINGS_BYTES_MAX: usize = 128 * 1024;
 
 /// Maximum number of paths in the `persist` of a group that the mesh defines.

@@ -1,7 +1,7 @@
-//! Deliberate bugs that the simulator must detect. They test the tests.
+//! Mutants: deliberate bugs that the simulator must detect. They test the tests.
 //!
-//! Mutants exist only with the feature `mutants`, which `baton-netsim` and `baton-broken` enable. In the
-//! shipped binary, [`active`] is `false` at compile time and its branches are removed.
+//! Mutants exist only with the feature `mutants`, which `baton-netsim` and `baton-broken` enable.
+//! In the shipped binary, [`active`] is `false` at compile time and its branches are removed.
 
 /// Deliberate bug that a run of the simulator can enable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,7 +10,8 @@ pub enum Mutant {
     PermitExpires,
     /// A write is confirmed before it is synced.
     SkippedSync,
-    /// A write is confirmed, and the messages that depend on it are sent, while the data is on its way to the disk.
+    /// A write is confirmed, and the messages that depend on it are sent, while the data is on its
+    /// way to the disk.
     SendBeforePersist,
     /// A node takes its first disruptive step after the grant, without waiting for `Begin`.
     BeginWithoutEcho,
@@ -20,7 +21,7 @@ pub enum Mutant {
     CapIgnored,
     /// A release that no member has proved ready yet goes to as many members as the cap allows.
     FirstNotAlone,
-    /// The leader commits `Begin` without checking its evidence.
+    /// The leader commits `Begin` without checking the health reports.
     BeginWithoutEvidence,
     /// Members that do not report count as available.
     SilenceIsConsent,
@@ -44,7 +45,7 @@ pub enum Mutant {
     MoveForgotten,
     /// A node begins when `Begin` is echoed, however late the echo is.
     LateEcho,
-    /// Evidence from a member never expires.
+    /// Health reports from a member never expire.
     OldEvidence,
     /// An operator is told that a command is done before it is committed.
     AnswerBeforeCommit,
@@ -70,7 +71,7 @@ pub enum Mutant {
     JobTwice,
     /// A restarted daemon starts the run of a job that an earlier one has begun.
     JobForgotten,
-    /// The next run of a job begins as soon as the server of the previous one is silent.
+    /// The next run of a job begins as soon as the server of the previous run is unreachable.
     JobBesideItself,
     /// A run of a job that did not happen leaves no record.
     JobMissedSilently,
@@ -84,7 +85,8 @@ pub enum Mutant {
     ShareUnseen,
     /// A service counts as drained while clients with a cookie still reach it.
     CookiesIgnored,
-    /// A service stops as soon as its balancers send nothing, although its connections have not had their time.
+    /// A service stops as soon as its balancers send nothing, although its open connections still
+    /// have time to finish.
     ConnectionsCutShort,
     /// A service stops with open connections although its release asks to fail the rollout instead.
     ConnectionsNotKept,
@@ -94,13 +96,13 @@ pub enum Mutant {
     CloseBeforeHook,
     /// A rollout of a new release begins in a freeze window.
     FreezeIgnored,
-    /// The next stage of a rollout begins in a freeze window, without an order.
+    /// The next stage of a rollout begins in a freeze window, without an operator command.
     StageInFreeze,
     /// An instance leaves before the balancers are seen to send to the other slot.
     RetireUnseen,
     /// A new instance gets the traffic before it has been ready for `min_healthy`.
     ShiftUnproven,
-    /// The balancers are not told to leave an empty slot alone.
+    /// The balancers are not told to avoid an empty slot.
     SpareExposed,
     /// In a blue-green rollout, each server shifts as soon as its green instance is ready.
     ShiftBeforeSwitch,
@@ -116,53 +118,55 @@ pub enum Mutant {
     PortionByAnybody,
     /// A server takes portions beyond its quota.
     QuotaIgnored,
-    /// An order takes effect without the signature of an operator.
+    /// An operator command takes effect without the signature of an operator.
     OrderByAnybody,
-    /// A daemon gets a log entry of a level that it does not understand, and goes on without it.
+    /// A daemon skips a log entry of a level that it does not understand.
     UnknownEntrySkipped,
-    /// A node gives a command in a form that is above the mesh's level.
+    /// A node submits a command in a format that is above the mesh's level.
     NewFormTooEarly,
     /// The level rises although the daemon of a member does not understand it.
     RiseWhileBehind,
-    /// A daemon applies each entry by the rules of its own level, and not by those of the mesh's.
+    /// A daemon applies each entry by the rules of its own level instead of the mesh's level.
     NewRulesForOldEntry,
-    /// At a shutdown, a service stops before its balancer has had the time to ask the agent.
+    /// At a shutdown, a service stops before its balancer has had time to poll the agent.
     ShutdownUnseen,
-    /// At a shutdown, a service stops although requests wait for their answers.
+    /// At a shutdown, a service stops although requests are still in flight.
     ShutdownCutsRequests,
-    /// Probes on a shared socket are believed while the other instance still answers them.
+    /// Probes on a shared socket are trusted while the other instance still responds to them.
     WarmUpIgnored,
-    /// A follower never tries a refused push again.
+    /// A follower never retries a rejected push.
     RefusalFinal,
     /// A follower deploys a push that the group of `--after` does not run yet.
     AfterIgnored,
     /// A follower deploys its push although another one has been deployed during its build.
     OvertakenPushDeployed,
-    /// A rollout goes on whatever becomes of the requests to its release.
+    /// A rollout continues although requests to its release fail.
     ErrorsIgnored,
     /// The error guard blames a release although the other servers fail alike.
     SharedErrorsBlamed,
     /// Servers leave the balancer although most of them fail alike.
     SharedFailureTakesOut,
-    /// The last serving server leaves the balancer for a failed probe while the others are being restarted.
+    /// The last serving server leaves the balancer for a failed probe while the others are being
+    /// restarted.
     MovingServerCounted,
-    /// A server leaves the balancer for a failed probe although no other server has users.
+    /// A server leaves the balancer for a failed probe although no other server gets traffic.
     LastServerLeaves,
     /// A failure counts as shared although only the servers with the new release have it.
     ReleaseFailureShared,
-    /// A service that has never got ready gets users in a shared failure.
+    /// A service that has never become ready gets traffic during a shared failure.
     UnreadyKeptIn,
     /// Servers that are down already hold up a rollback.
     RollbackWaitsForDead,
     /// A rollback takes the last serving server out.
     LastServerTaken,
-    /// A second order to roll back turns the group toward the release that it is leaving.
+    /// A second rollback command turns the group back toward the release that it is leaving.
     RollbackReversed,
-    /// Each rollout may restart the last server, without a person's consent.
+    /// Any rollout may restart the last server, without an admin's consent.
     DowntimeAssumed,
-    /// A balancer whose node is silent holds up a rollback.
+    /// A balancer whose node is unreachable holds up a rollback.
     RollbackWaitsForBalancer,
-    /// A new release spreads although a balancer's node is silent, and nobody has said that it is off.
+    /// A new release spreads although a balancer's node is unreachable, and no admin has declared
+    /// the balancer off.
     SilentBalancerPassed,
     /// A permit takes the last serving server of a zone.
     ZoneEmptied,
@@ -174,7 +178,7 @@ pub enum Mutant {
     ShutdownBlamed,
     /// Failed requests outside of a rollout raise no alarm.
     AlarmLeftOut,
-    /// A probe counts although another program answers it.
+    /// A probe counts although another process responds to it.
     ForeignPortBelieved,
     /// A rollout ends with its last server although the group has a watch.
     WatchSkipped,
@@ -190,46 +194,49 @@ pub enum Mutant {
     StaleServes,
     /// More than a third of a group becomes absent.
     TooManyAbsent,
-    /// A silent server becomes absent although a balancer sends to it.
+    /// An unreachable server becomes absent although a balancer sends traffic to it.
     AbsentWhileUsed,
-    /// Servers keep new settings although their rollout has turned back.
+    /// Servers keep new settings although their rollout was rolled back.
     FailedSettingsStay,
     /// A server that has missed a change of the settings goes on with the old ones.
     StaleSettingsStay,
     /// A member that has joined a group by itself gets its secrets.
     SecretForAnyMember,
-    /// A new server starts although it lacks the group's own lines.
+    /// A new server starts although the group's config snippets are missing on it.
     UnequalServerStarts,
-    /// A slot changes its port while it has users.
+    /// A slot changes its port while it gets traffic.
     PortMovedInUse,
-    /// A server that the document has lost stops its service without a turn.
+    /// A server that was removed from the document stops its service without waiting for its turn
+    /// to drain.
     LeavesUndrained,
-    /// The workers with `once` move on from a server that is only silent.
+    /// The `once` workers move away from a server that is merely unreachable.
     OnceAfterSilence,
     /// An operator who may not release a service sets its variables.
     VariablesByAnyOperator,
-    /// A key that may only deploy promotes its rollout whatever that waits for.
+    /// A key that may only deploy can promote its rollout, no matter what the rollout waits for.
     KeyPassesAnything,
-    /// A new instance gets users whatever its visit has found.
+    /// A new instance gets traffic regardless of the result of its visit.
     VisitIgnored,
-    /// A release is blamed for a page that fails on the old one, too.
+    /// A release is blamed for a page that also fails on the old release.
     SharedPageBlamed,
-    /// Requests that get no answer count for nothing.
+    /// Requests that get no response are not counted.
     HangsIgnored,
-    /// Only all requests together are judged.
+    /// Requests are evaluated only in total, and not per route.
     RoutesIgnored,
-    /// A release is blamed for a route that fails on the old one, too.
+    /// A release is blamed for a route that also fails on the old release.
     SharedRouteBlamed,
-    /// Nobody visits the real site in a rollout.
+    /// A rollout makes no visit to the real site.
     RealSiteIgnored,
     /// A rollout pauses with all users on a suspect release.
     NoServerReturns,
     /// Only a release that is clearly worse holds up a rollout.
     SuspicionIgnored,
-    /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no
-    /// bug to detect, but a lie that must do no harm.
+    /// The leader puts operator commands into the log without checking their authors. No other node
+    /// may obey them. So this mutant is not a bug to detect, but a malicious node that must do no
+    /// harm.
     AuthorsUnchecked,
-    /// A daemon changes the bytes of each chunk that it sends. This is a lie that must do no harm, too.
+    /// A daemon corrupts each chunk that it sends. This is also a malicious node that must do no
+    /// harm.
     ServesWrongBytes,
 }
 
@@ -238,7 +245,7 @@ std::thread_local! {
     static ACTIVE: core::cell::Cell<Option<Mutant>> = const { core::cell::Cell::new(None) };
 }
 
-/// Makes `mutant` the only bug of this thread from now on; `None` disables it.
+/// Makes `mutant` the only active mutant of this thread; `None` disables it.
 #[cfg(feature = "mutants")]
 pub fn set(mutant: Option<Mutant>) {
     ACTIVE.set(mutant);

@@ -1,4 +1,4 @@
-//! Paths that cannot leave the tree that they belong to.
+//! Validated relative paths that cannot escape the directory of their release.
 
 use core::fmt;
 use core::str::FromStr;
@@ -30,14 +30,13 @@ pub enum PathError {
     TooLong(usize, String),
 }
 
-/// Relative path inside a release, with `/` between its components. The path alone cannot leave the release. A symbolic
-/// link on the way could, which [`super::manifest`] refuses.
+/// Relative path inside a release, with `/` between its components. The path itself cannot escape
+/// the release. A symbolic link along the path could, so the manifest rejects that case.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct SafePath(String);
 
 impl SafePath {
-    /// Returns the path as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -1,5 +1,5 @@
-//! Seeded random generator that a machine owns. The driver supplies the seed: the daemon takes it from the
-//! operating system, the simulator from the seed of the run.
+//! Seeded random generator that a state machine owns. The driver supplies the seed: the daemon
+//! takes it from the operating system, the simulator from the seed of the run.
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
@@ -9,7 +9,6 @@ use rand_core::{Rng as _, SeedableRng as _};
 pub struct Rng(ChaCha8Rng);
 
 impl Rng {
-    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(ChaCha8Rng::seed_from_u64(seed))
     }
@@ -19,8 +18,8 @@ impl Rng {
         self.0.next_u64()
     }
 
-    /// Returns a number in `0..bound`, or 0 if `bound` is 0. Uses Lemire's multiplication, whose bias of at
-    /// most `bound / 2^64` is negligible here.
+    /// Returns a number in `0..bound`, or 0 if `bound` is 0. Uses Lemire's multiplication, whose
+    /// bias of at most `bound / 2^64` is negligible here.
     pub fn below(&mut self, bound: u64) -> u64 {
         let product = u128::from(self.next_u64()) * u128::from(bound);
         u64::try_from(product >> 64).unwrap_or(0)

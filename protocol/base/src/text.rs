@@ -1,12 +1,13 @@
-//! Helpers for text that people write.
+//! Text helpers for messages: "did you mean" suggestions, and shortening of long output.
 
-/// Maximum length of a word that is compared, in bytes: the work grows with the square of the length.
+/// Maximum length of a word that is compared, in bytes: the work grows with the square of the
+/// length.
 const WORD_BYTES_MAX: usize = 64;
 
 /// Returns the known word that `word` most likely means, if one is close enough to be suggested.
 ///
-/// A word is close if few edits lead to it: at most one for each three letters, and one for a short word. Two
-/// swapped letters are a single edit (Damerau-Levenshtein distance).
+/// A word is close if few edits lead to it: at most one for each three letters, and one for a short
+/// word. Two swapped letters are a single edit (Damerau-Levenshtein distance).
 pub fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     if word.len() > WORD_BYTES_MAX {
         return None;
@@ -17,8 +18,8 @@ pub fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     (best.0 <= near).then_some(best.1)
 }
 
-/// Shortens `text` to at most `bytes_max` bytes. A longer text keeps its first words, which say what
-/// happened, and its last lines, in which a failed program says why.
+/// Shortens `text` to at most `bytes_max` bytes. A longer text keeps its start, which says what
+/// happened, and its last lines, where a failed command usually says why.
 pub fn shorten(text: &str, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text.to_owned();

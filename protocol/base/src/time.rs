@@ -1,4 +1,5 @@
-//! Time as the machines see it: passed in by the driver, never read from a clock.
+//! Time types for the state machines. The driver passes the time in, so a state machine never reads
+//! a clock.
 
 use core::fmt;
 use core::time::Duration;
@@ -7,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// Point in time on one machine's monotonic clock, in microseconds since an arbitrary start.
 ///
-/// The clock never goes back and includes time spent asleep (`CLOCK_BOOTTIME` in the daemon). Instants of two
-/// machines cannot be compared, so an `Instant` is never sent.
+/// The clock never goes back and includes time spent asleep (`CLOCK_BOOTTIME` in the daemon).
+/// Instants of two machines cannot be compared, so an `Instant` is never sent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Instant(u64);
 

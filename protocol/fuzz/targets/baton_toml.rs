@@ -1,4 +1,4 @@
-//! `baton.toml`, with the variables of a server.
+//! Fuzzes the parser of `baton.toml` and the substitution of a server's variables.
 
 #![no_main]
 

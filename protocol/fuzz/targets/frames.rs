@@ -1,6 +1,7 @@
-//! Frames that a stranger or a member sends to a node.
+//! Fuzzes a node with control frames from a member or from an unknown peer.
 //!
-//! The first byte says whether the sender is a member. The rest is a row of frames, each after its length in two bytes.
+//! The first byte decides whether the sender is a member. The rest is a sequence of frames, each
+//! with a two-byte length prefix.
 
 #![no_main]
 
@@ -96,7 +97,7 @@ recovery: None,
         self.feed(Input::Control { from: self.peer, frame });
     }
 
-    /// Lets the peer join the mesh.
+    /// Makes the peer a member of the mesh.
     fn admit(&mut self) {
         let certificate = certificate(self.peer);
         self.send(codec::encode(&Message::Proof(certificate.clone())));

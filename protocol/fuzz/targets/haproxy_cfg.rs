@@ -1,4 +1,5 @@
-//! HAProxy's configuration, and its change for a group with canaries and second slots.
+//! Fuzzes the code that parses HAProxy's configuration and edits it for a group with canaries and
+//! second slots.
 
 #![no_main]
 #![allow(dead_code, unused_imports)]
@@ -32,7 +33,8 @@ mod settings;
 #[path = "../../../node/balancer/src/haproxy_config/syntax.rs"]
 mod syntax;
 
-// The included files name the crate of the API, of which they need only two files.
+// The included files import from `baton_api`. This crate stands in for it, because they need only
+// two of its files.
 extern crate self as baton_api;
 
 use balanced as view;

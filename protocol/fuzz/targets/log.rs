@@ -1,4 +1,5 @@
-//! Entries and snapshots of the log, as a voter sends them, and orders from outside the mesh.
+//! Fuzzes the decoders for log entries and snapshots, as a voter sends them, and for operator
+//! commands from outside the mesh.
 
 #![no_main]
 
@@ -12,7 +13,7 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|data: &[u8]| {
     let mut cluster = codec::decode_large::<ClusterState>(data).unwrap_or_default();
     let entry = CommittedEntry::ClusterCommand(data.to_vec());
-    // The decoder accepts any index, and no log has the last one.
+    // The decoder accepts any index, but no real log reaches `u64::MAX`.
     if cluster.applied().0 < u64::MAX {
         let _ = cluster.apply(cluster.applied().next(), &entry);
     }

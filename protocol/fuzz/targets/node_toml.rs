@@ -1,4 +1,4 @@
-//! `node.toml`, as the daemon reads it and as commands change it.
+//! Fuzzes the code that loads `node.toml` in the daemon, and the code that edits it for commands.
 
 #![no_main]
 #![allow(dead_code, unused_imports)]
@@ -12,7 +12,8 @@ mod site;
 #[path = "../../../node/host/src/user.rs"]
 mod user;
 
-// The included files name the crate of the API, of which they need only one file.
+// The included files import from `baton_api`. This crate stands in for it, because they need only
+// one of its files.
 extern crate self as baton_api;
 
 use std::io::Write as _;
@@ -26,7 +27,7 @@ fuzz_target!(|data: &[u8]| {
     let mut file = std::fs::File::from(memfd_create("node.toml", MemfdFlags::empty()).unwrap());
     file.write_all(data).unwrap();
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    // No input chooses a file to read.
+    // Override `token_file`, so that the input cannot choose a file to read.
     let flag = |key: &str| (key == "token_file").then(|| "/dev/null".to_owned());
     match config::Config::load(Some(path.as_ref()), |_| None, flag) {
         Ok(_) => {

@@ -1,4 +1,5 @@
-//! Headers, manifests and chunks of releases, as a member sends them, and a stranger's request to the agent-check.
+//! Fuzzes the decoders for the headers, manifests and chunks that a member sends, and for
+//! unauthenticated agent-check requests.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Files with the variables of a service.
+//! Fuzzes the parsers for files with a service's environment variables.
 
 #![no_main]
 #![allow(dead_code, unused_imports)]

@@ -1,7 +1,7 @@
-//! Cost of one event for a swarm with many chunks, against one with few, in the same run.
+//! Compares the cost of one swarm event with many chunks and with few chunks, in the same run.
 //!
-//! `cargo bench -p baton-mesh`. A machine that scans all chunks at each event costs sixteen times as
-//! much with sixteen times the chunks; one that does not, little more.
+//! Run it with `cargo bench -p baton-mesh`. With 16 times the chunks, code that scans all chunks at
+//! each event is 16 times slower. Code that does not scan is only a little slower.
 
 #![allow(clippy::disallowed_types, reason = "a benchmark reads the clock")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
@@ -67,7 +67,8 @@ fn deliver_interest(swarm: &mut Swarm, have: &Bitmap) {
     }
 }
 
-/// Twenty peers get the chunks one after the other, and this node asks them.
+/// Measures a receiver: twenty peers get the chunks one after the other, and this node requests the
+/// chunks from them.
 fn receive(chunks: u32) -> Duration {
     let mut swarm = swarm(chunks, Bitmap::empty(chunks), false);
     deliver_interest(&mut swarm, &Bitmap::empty(chunks));
@@ -102,7 +103,8 @@ fn receive(chunks: u32) -> Duration {
     started.elapsed() / events
 }
 
-/// Twenty peers lack the last 64 chunks, and tell of each that comes to them.
+/// Measures an origin: twenty peers are missing the last 64 chunks, and announce each chunk that
+/// they receive.
 fn seed(chunks: u32) -> Duration {
     let mut swarm = swarm(chunks, Bitmap::full(chunks), true);
     let mut have = Bitmap::full(chunks);

@@ -1,4 +1,4 @@
-//! Content-addressed chunks, the unit in which everything large travels.
+//! Content-addressed chunks, the unit in which all large data is transferred.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,26 +1,27 @@
 //! Chunking of files by FastCDC (Xia et al., 2020), with the crate `fastcdc`.
 //!
-//! A boundary depends only on the bytes around it, so an insertion moves only the boundaries near it. The parameters
-//! are stored in the manifest and must stay the same from release to release. Otherwise nothing deduplicates.
+//! A boundary depends only on the bytes around it, so an insertion moves only the boundaries near
+//! it. The parameters are stored in the manifest and must stay the same from release to release.
+//! Otherwise nothing deduplicates.
 
 use fastcdc::v2020::{FastCDC, Normalization};
 use serde::{Deserialize, Serialize};
 
 use baton_base::limits::CHUNK_BYTES_MAX;
 
-/// Average chunk size for trees of up to [`SMALL_TREE_BYTES_MAX`]. Small enough that an edit costs little, large
-/// enough that the manifest stays under a thousandth of the tree.
+/// Average chunk size for trees of up to [`SMALL_TREE_BYTES_MAX`]. Small enough that an edit costs
+/// little, large enough that the manifest stays under a thousandth of the tree.
 const AVERAGE_BYTES_MIN: u32 = 64 * 1024;
 
 /// Largest average that `fastcdc` accepts. The largest chunk then has [`CHUNK_BYTES_MAX`].
 const AVERAGE_BYTES_MAX: u32 = 4 * 1024 * 1024;
 
-/// Tree size above which the average grows with the tree. Up to trees of 1 TiB, a manifest then names at most about
-/// 262,144 chunks (9 MiB).
+/// Tree size above which the average grows with the tree. Up to trees of 1 TiB, a manifest then
+/// names at most about 262,144 chunks (9 MiB).
 const SMALL_TREE_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
 
-/// Factor by which the fitting average may differ from the previous one before the parameters change. Each change costs
-/// the whole deduplication once.
+/// Factor by which the ideal average may differ from the previous release's before the parameters
+/// change. After each change, one release does not deduplicate at all.
 const RECHUNK_FACTOR: u32 = 4;
 
 /// Limits of the chunk size: even, in ascending order, and accepted by `fastcdc`.
@@ -85,15 +86,15 @@ impl ChunkParams {
         Self::from_average(avg)
     }
 
-    /// Parameters for a tree of `bytes` whose last release was cut by `previous`. They change only if the tree's size
-    /// has changed a lot.
+    /// Parameters for a tree of `bytes` whose last release was chunked with `previous`. They change
+    /// only if the tree's size has changed a lot.
     pub fn for_next_release(previous: Self, bytes: u64) -> Self {
         let fitting = Self::for_size(bytes);
         let (small, large) = (fitting.0.avg.min(previous.0.avg), fitting.0.avg.max(previous.0.avg));
         if large / small > RECHUNK_FACTOR { fitting } else { previous }
     }
 
-    /// Returns the bytes of the smallest chunk, except at the end of a file.
+    /// Returns the minimum chunk size in bytes. The last chunk of a file may be smaller.
     pub const fn min(self) -> usize {
         self.0.min as usize
     }
@@ -108,8 +109,8 @@ impl ChunkParams {
         self.0.max as usize
     }
 
-    /// Returns the length of the first chunk in `buffer`, which must hold at least [`max`](Self::max) bytes or the rest
-    /// of the file. Returns 0 only for an empty buffer.
+    /// Returns the length of the first chunk in `buffer`, which must hold at least
+    /// [`max`](Self::max) bytes or the rest of the file. Returns 0 only for an empty buffer.
     pub fn next_len(self, buffer: &[u8]) -> usize {
         // In published comparisons of chunkers, normalization level 2 found the most duplicates.
         let cutter =

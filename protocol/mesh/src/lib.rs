@@ -1,7 +1,9 @@
-//! The peer-to-peer mesh: who is a member, what the members agree on, and how bytes reach all of them.
+//! The peer-to-peer mesh: who is a member, what the members agree on, and how bytes reach all of
+//! them.
 //!
-//! To see how a [`chunk`] travels, start with [`swarm`]. [`membership`] chooses the neighbors, [`gossip`] announces releases to them,
-//! [`consensus`] keeps the log, and [`trust`] says whom to believe. The mesh does not know what a release contains, and does no I/O.
+//! To see how a [`chunk`] travels, start with [`swarm`]. [`membership`] chooses the neighbors,
+//! [`gossip`] announces releases to them, [`consensus`] keeps the log, and [`trust`] says whom to
+//! believe. The mesh does not know what a release contains, and does no I/O.
 
 pub mod chunk;
 pub mod chunker;

@@ -1,4 +1,5 @@
-//! Header of a release as the mesh carries it: bytes that the mesh does not interpret, and their signatures.
+//! Header of a release as the mesh carries it: bytes that the mesh does not interpret, and their
+//! signatures.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +7,6 @@ use crate::trust::credential::{SignedCredential, Signer};
 use crate::trust::key::{Signature, SignaturePurpose};
 use baton_base::id::ReleaseId;
 
-/// Header as it travels: the signed bytes and their signatures.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedHeader {
     /// Frame of the header. The hash of these bytes is the release's id.
@@ -16,8 +16,8 @@ pub struct SignedHeader {
     pub signatures: Vec<ReleaseSignature>,
 }
 
-/// Signature of a header by a publisher, with the credential that the mesh's root key gave to the publisher. A release
-/// can thus be checked with nothing but the id of the mesh.
+/// Signature of a header by a publisher, with the credential that the mesh's root key gave to the
+/// publisher. A release can thus be checked with nothing but the id of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseSignature {
     /// Credential of the publisher.
@@ -27,14 +27,14 @@ pub struct ReleaseSignature {
 }
 
 impl SignedHeader {
-    /// Returns the id of the release.
     pub fn id(&self) -> ReleaseId {
         ReleaseId(*blake3::hash(&self.bytes).as_bytes())
     }
 }
 
 impl Signer {
-    /// Signs bytes for a purpose, and adds the credential by which any node can check that.
+    /// Signs `bytes` for `purpose`, and adds the credential with which any node can verify the
+    /// signature.
     pub fn signature(&self, purpose: SignaturePurpose, bytes: &[u8]) -> ReleaseSignature {
         let by_publisher = self.key().sign(purpose, bytes);
         ReleaseSignature { credential: self.signed_credential().clone(), by_publisher }

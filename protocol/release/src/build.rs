@@ -1,4 +1,4 @@
-//! Record of what went into a build, and the choice between an earlier build and a new one.
+//! Records the inputs of a build, and decides whether an earlier build can be reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::origin::Origin;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{ChunkHash, GroupName, KeyId, ReleaseId, Sequence, ServiceName, Version};
 
-/// Text between a version and the number of its build, from the second one on.
+/// Separates a version from its build number, as in `v1-build2`. The first build has no suffix.
 const BUILD_SUFFIX: &str = "-build";
 
 /// Inputs of a build. The header of its release has them.
@@ -50,35 +50,34 @@ pub struct EarlierBuild {
     pub is_revoked: bool,
 }
 
-/// Build that a person asks for.
 #[derive(Clone, Copy, Debug)]
 pub struct BuildRequest<'a> {
-    /// Service of the release.
     pub service: &'a ServiceName,
-    /// Version, if a person or a commit has named one.
+    /// Version, if a user or a commit has specified one.
     pub version: Option<&'a Version>,
-    /// Commit of the files, if known.
     pub origin: Option<&'a Origin>,
-    /// Hash of the files.
+    /// Hash of the source files.
     pub sources: ChunkHash,
-    /// Whether no earlier build may stand in for this one.
+    /// Whether to build even if an earlier build could be reused.
     pub is_clean: bool,
 }
 
-/// Answer to a [`BuildRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BuildDecision<'a> {
-    /// Everything that went into this release is the same.
+    /// This release was built from the same inputs.
     Reuse(&'a EarlierBuild),
-    /// The files are built under the version of the wish.
+    /// Build under the requested version.
     Build,
-    /// The files are built under this version, because that release has the wished one, and other inputs.
+    /// Build under this suffixed version, because the earlier release has the requested version but
+    /// different inputs.
     Rebuild(Version, &'a EarlierBuild),
-    /// The version belongs to this release of other files, or has no room for a suffix.
+    /// The version belongs to this release, which has different sources, or the version is too long
+    /// for a suffix.
     VersionTaken(&'a EarlierBuild),
 }
 
-/// Returns 1 if `version` is `first`, and else the number of the further build of `first` that it names.
+/// Returns which build of the version `first` the `version` is: 1 for `v1` and 2 for `v1-build2`.
+/// `None` if it is no build of `first`.
 pub fn build_number(version: &str, first: &str) -> Option<u32> {
     match version.strip_prefix(first)? {
         "" => Some(1),
@@ -87,11 +86,12 @@ pub fn build_number(version: &str, first: &str) -> Option<u32> {
 }
 
 impl BuildRequest<'_> {
-    /// Chooses among the releases that the mesh and this server have.
+    /// Decides whether to reuse one of `all`, the releases that the mesh and this server have.
     pub fn choose<'a>(&self, all: &'a [EarlierBuild]) -> BuildDecision<'a> {
         let same_service = all.iter().filter(|it| it.service == *self.service);
         let Some(version) = self.version else {
-            // A group that has gone on would refuse an older release.
+            // Only the newest release can be reused, because a group that has moved on would reject
+            // an older one.
             let newest = same_service.max_by_key(|it| it.sequence);
             return newest
                 .filter(|build| build.sources.is_some() && self.can_reuse(build))

@@ -1,4 +1,5 @@
-//! Deduplication: finds the places of a chunk in its own release, and in others on the same disk.
+//! Deduplication: finds where a chunk occurs in its own release, and in other releases on the same
+//! disk.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +16,8 @@ pub struct ChunkLocation {
     pub offset: u64,
 }
 
-/// Returns the chunks of a new release that `other` has too, each with its first place there. `indexes` are the
-/// [`chunk_indexes`](Manifest::chunk_indexes) of the new release.
+/// Returns the chunks of a new release that `other` has too, each with its first location in
+/// `other`. `indexes` are the [`chunk_indexes`](Manifest::chunk_indexes) of the new release.
 pub fn shared_chunks(
     indexes: &BTreeMap<ChunkHash, u32>,
     other: &Manifest,
@@ -30,9 +31,10 @@ pub fn shared_chunks(
     shared.into_iter().collect()
 }
 
-/// Returns, for each chunk of these entries, its index among the distinct hashes in the order of their first occurrence.
+/// Returns, for each chunk of these entries, its index among the distinct hashes in the order of
+/// their first occurrence.
 pub(super) fn distinct_indexes(entries: &[ManifestEntry]) -> Vec<usize> {
-    // Sorting by a number takes a fraction of the time of a map of whole hashes.
+    // Sorting by a numeric prefix is several times faster than a map keyed by whole hashes.
     let prefix = |hash: &ChunkHash| hash.0.first_chunk().map(|bytes| u64::from_ne_bytes(*bytes));
     let chunks = entries.iter().flat_map(|entry| entry.kind.chunks()).enumerate();
     let mut sorted = Vec::from_iter(

@@ -1,4 +1,5 @@
-//! Headers and manifests of the first format. They are signed or hashed, so they stay as they are, and are converted whenever they are read.
+//! Headers and manifests in format 1. They are signed or hashed, so they cannot be migrated on
+//! disk, and are converted on each read.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -13,7 +14,6 @@ use baton_mesh::chunk::ChunkRef;
 use baton_mesh::chunker::ChunkParams;
 use baton_spec::service::{DrainSpec, ProcessSpec, Readiness, ServiceSpec};
 
-/// Header of a release in the first format.
 #[derive(Deserialize)]
 pub struct HeaderV1(ServiceName, Version, Sequence, Option<UnixTime>, Vec<ChunkRef>, u64, u64);
 

@@ -25,22 +25,20 @@ use baton_spec::task::TaskSummary;
 /// Description of a release, available before any of its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// Service that the release belongs to.
     pub service: ServiceName,
-    /// Version chosen by people. Each version of a service belongs to one release forever.
+    /// Version that a user has chosen. Each version of a service belongs to one release forever.
     pub version: Version,
     /// Position among the releases of the service.
     pub sequence: Sequence,
-    /// Time after which no rollout forward to it can be created.
+    /// Time after which the release cannot be rolled out, except in a rollback.
     pub expires: Option<UnixTime>,
-    /// Chunks whose bytes, joined, form the manifest's frame.
+    /// Chunks that form the encoded manifest when they are concatenated.
     pub manifest: Vec<ChunkRef>,
-    /// Bytes of all files.
+    /// Total size of all files.
     pub size_bytes: u64,
-    /// Number of files.
     pub files: u64,
-    /// Path of the service's readiness probe, if that is a plain HTTP probe. Nodes without the release also need it, to
-    /// configure a balancer.
+    /// Path of the service's readiness probe, if that is a plain HTTP probe. Nodes without the
+    /// release also need it, to configure a balancer.
     pub ready_path: Option<String>,
     /// Whether the release has static files that servers on other releases must serve, too.
     pub has_assets: bool,
@@ -57,10 +55,12 @@ pub struct Header {
     /// Inputs of the build, if a server has built the release.
     #[serde(with = "Field::<5>")]
     pub build: Option<BuildRecord>,
-    /// Paths that the site of the release closes. They stay closed after a rollback, also on a server that has never had the release.
+    /// URL paths to which the release's site denies access. They stay blocked after a rollback,
+    /// even on a server that has never had the release.
     #[serde(with = "Field::<6>")]
     pub closed: Vec<String>,
-    /// Answers that are no failures. The leader needs them.
+    /// Responses that the service gives on purpose, and that do not count as failures. The leader
+    /// needs them.
     #[serde(with = "Field::<6>")]
     pub intended: IntendedResponses,
     /// Whether a worker runs on only one server of the group, which the leader chooses.
@@ -68,13 +68,11 @@ pub struct Header {
     pub has_once: bool,
 }
 
-/// Why a header is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
-    /// The bytes are not a header.
     #[error("the header cannot be read: {0}")]
     Decode(#[from] DecodeError),
-    /// The header names no piece of a manifest, or too many.
+    /// The header lists no manifest pieces, or too many.
     #[error("the header names {0} pieces of a manifest: 1 to {MANIFEST_PIECES_MAX} are allowed")]
     Pieces(usize),
     /// A piece of the manifest is empty or too large.
@@ -83,7 +81,6 @@ pub enum HeaderError {
     /// The manifest is too large.
     #[error("the header names a manifest of {0} bytes: at most {MANIFEST_BYTES_MAX} are allowed")]
     ManifestLen(u64),
-    /// The release has too many tasks.
     #[error("the header names {0} tasks: at most {TASKS_MAX} are allowed")]
     Tasks(usize),
     /// The release has too many jobs, or a schedule is too long.
@@ -91,20 +88,21 @@ pub enum HeaderError {
         "a release has at most {JOBS_MAX} jobs, with schedules of up to {SCHEDULE_BYTES_MAX} bytes"
     )]
     Jobs,
-    /// The record of the build has too many variables, or a name is too long.
+    /// The build record has too many variables, or a name is too long.
     #[error(
         "a build has at most {VARIABLES_MAX} variables, with names of up to {VARIABLE_NAME_BYTES_MAX} bytes"
     )]
     Build,
-    /// The intended answers are too many, or too long.
+    /// There are too many intended responses, or one is too long.
     #[error("a release has at most {INTENDED_MAX} intended answers, each of one short line")]
     Intended,
-    /// The closed paths are too many, or one is no path.
+    /// There are too many blocked paths, or one is invalid.
     #[error(transparent)]
     Closed(#[from] site::SiteRuleError),
 }
 
-/// Largest lead of a clock that signs releases, in seconds. Machines outside of the mesh number releases by their clocks.
+/// How far a publisher's clock may be ahead, in seconds. Machines outside the mesh use their clock
+/// as the sequence number of a release.
 const CLOCK_SKEW_MAX: u64 = 24 * 60 * 60;
 
 impl Header {
@@ -113,15 +111,12 @@ impl Header {
         self.sequence.0 > now.0.saturating_add(CLOCK_SKEW_MAX)
     }
 
-    /// Returns the bytes of the manifest's frame.
+    /// Returns the size of the encoded manifest, in bytes.
     pub fn manifest_len(&self) -> u64 {
         self.manifest.iter().map(|piece| u64::from(piece.len)).sum()
     }
 
-    /// Checks whether the manifest is small enough to be fetched.
-    ///
-    /// # Errors
-    /// The manifest has no pieces, too many, or pieces of a wrong size.
+    /// Checks the limits of the header, including that the manifest is small enough to fetch.
     pub fn check(&self) -> Result<(), HeaderError> {
         if !(1..=MANIFEST_PIECES_MAX).contains(&self.manifest.len()) {
             return Err(HeaderError::Pieces(self.manifest.len()));
@@ -158,12 +153,9 @@ impl Header {
     }
 }
 
-/// Reading of a [`SignedHeader`], which the mesh carries as bytes.
+/// Extension trait that decodes a [`SignedHeader`], which the mesh carries as opaque bytes.
 pub trait ReadHeader {
     /// Decodes the header without checking the signatures: see [`crate::trust::release`].
-    ///
-    /// # Errors
-    /// The bytes are not a header.
     fn header(&self) -> Result<Header, DecodeError>;
 }
 
@@ -173,9 +165,8 @@ impl ReadHeader for SignedHeader {
     }
 }
 
-/// Signing of a [`Header`].
+/// Extension trait that signs a [`Header`].
 pub trait SignHeader {
-    /// Returns the signed form of `header`.
     fn sign(&self, header: &Header) -> SignedHeader;
 }
 

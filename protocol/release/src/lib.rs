@@ -1,7 +1,10 @@
-//! Format of a release: a file tree that is cut into chunks, with its `baton.toml` and its signatures.
+//! The release format. A release is a file tree that is cut into chunks, with its `baton.toml` and
+//! its signatures.
 //!
-//! Start with [`header`], the small signed description that gossip carries. It names the [`manifest`], which describes the whole tree.
-//! [`portion`]s travel before the manifest, and [`dedup`] finds the chunks that need not travel. Nothing here does I/O.
+//! Start with [`header`], the small signed description that gossip carries. It refers to the
+//! [`manifest`], which describes the whole tree. A [`portion`] is a part of a large file that is
+//! sent before the manifest is complete. [`dedup`] finds the chunks that a node already has. This
+//! crate does no I/O.
 
 pub mod build;
 pub mod dedup;

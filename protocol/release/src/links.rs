@@ -1,5 +1,6 @@
-//! Check of symbolic links. Links are followed as the kernel would, through the other links of the tree, because two
-//! links that look harmless can lead out of the tree together.
+//! Checks that no symbolic link leads out of a release. Links are resolved through the other links
+//! of the tree, as the kernel would, because two links that look harmless can lead out of the tree
+//! together.
 
 use crate::manifest::{EntryKind, ManifestEntry, ManifestError, find};
 use baton_base::limits::PATH_BYTES_MAX;
@@ -7,8 +8,8 @@ use baton_base::limits::PATH_BYTES_MAX;
 /// Links followed from one path before the check gives up, as in the kernel (`MAXSYMLINKS`).
 const SYMLINKS_MAX: usize = 40;
 
-/// Path components processed for one link, far above what a real tree needs. Otherwise a few hundred links that name
-/// each other could keep a node busy.
+/// Path components processed for one link, far above what a real tree needs. Otherwise a few
+/// hundred links that name each other could keep a node busy.
 const STEPS_MAX: usize = 4096;
 
 enum LinkError {
@@ -60,7 +61,6 @@ fn follow(entries: &[ManifestEntry], from: Option<&str>, target: &str) -> Result
     Err(LinkError::Loop)
 }
 
-/// Returns the components of a link's target in reverse order.
 fn reversed_components(target: &str) -> Result<Vec<&str>, LinkError> {
     let usable = !target.is_empty()
         && !target.starts_with('/')

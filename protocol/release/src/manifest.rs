@@ -1,7 +1,9 @@
-//! Manifest of a release: every directory, file and link, the chunks of each file, and how the service is run. The
-//! manifest itself travels as chunks, which the [`Header`] names.
+//! Manifest of a release: every directory, file and link, the chunks of each file, and how the
+//! service is run. The manifest itself is transferred as chunks ("pieces"), which the [`Header`]
+//! lists. A *frame* is the encoded manifest.
 //!
-//! A [`Manifest`] has been checked, so its tree may be written to a disk. Decoded data is [`UnverifiedManifest`] until then.
+//! A [`Manifest`] has been validated, so its tree is safe to write to a disk. Decoded data is an
+//! [`UnverifiedManifest`] until then.
 
 use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,20 +27,16 @@ use baton_mesh::swarm::CHUNKS_MAX;
 use baton_spec::service::{ServiceSpec, SpecError};
 use baton_spec::site::{SiteRuleError, SiteRuleFault, SiteRules};
 
-/// Permission bits that a release may set. Set-user-id, set-group-id and sticky are excluded, because a release must
-/// not grant rights that its service does not have.
+/// Permission bits that a release may set. Set-user-id, set-group-id and sticky are excluded,
+/// because a release must not grant rights that its service does not have.
 pub const MODE_BITS: u32 = 0o777;
 
-/// Object in a release: its path and its kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManifestEntry<P = SafePath> {
-    /// Path of the object.
     pub path: P,
-    /// Kind of the object.
     pub kind: EntryKind,
 }
 
-/// Kind of an object in a release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntryKind {
     /// Directory. Every directory has its own entry, even if it is not empty.
@@ -46,7 +44,6 @@ pub enum EntryKind {
         /// Permission bits.
         mode: u32,
     },
-    /// Regular file.
     File {
         /// Permission bits.
         mode: u32,
@@ -55,7 +52,6 @@ pub enum EntryKind {
         /// Chunks of the file, in order.
         chunks: Vec<ChunkRef>,
     },
-    /// Symbolic link.
     Symlink {
         /// Target, relative to the directory of the link.
         target: String,
@@ -72,39 +68,29 @@ impl EntryKind {
     }
 }
 
-/// Why a tree is refused, with the path that caused it.
+/// Why a manifest is rejected, with the offending path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// The bytes are not a manifest.
     #[error("the manifest cannot be read: {0}")]
     Decode(#[from] DecodeError),
-    /// The manifest is too large.
     #[error("a manifest of {0} bytes: at most {MANIFEST_BYTES_MAX} are allowed")]
     TooLarge(u64),
-    /// The manifest is not the one that the header names.
+    /// The bytes do not match the hashes in the header.
     #[error("the manifest is not the one that the header names")]
     HashMismatch,
     /// The header and the manifest disagree about the files.
     #[error(
         "the header announces {header_files} files with {header_bytes} bytes, but the manifest has {files} with {bytes}"
     )]
-    SizeMismatch {
-        /// Files, by the header.
-        header_files: u64,
-        /// Bytes, by the header.
-        header_bytes: u64,
-        /// Files, by the manifest.
-        files: u64,
-        /// Bytes, by the manifest.
-        bytes: u64,
-    },
+    SizeMismatch { header_files: u64, header_bytes: u64, files: u64, bytes: u64 },
     /// A path could leave the tree.
     #[error(transparent)]
     Path(#[from] PathError),
     /// A path occurs twice or is out of order.
     #[error("\"{0}\" occurs twice, or is out of order")]
     Order(SafePath),
-    /// Two paths are the same on a file system that ignores case, and the manifest lacks the mark for that.
+    /// Two paths are the same on a case-insensitive file system, and the manifest does not set
+    /// `needs_case`.
     #[error("\"{0}\" and \"{1}\" differ only in upper and lower case")]
     CaseClash(SafePath, SafePath),
     /// The parent of an entry is not a directory of the release.
@@ -112,27 +98,16 @@ pub enum ManifestError {
     Parent(SafePath, String),
     /// An entry has mode bits outside [`MODE_BITS`].
     #[error("\"{path}\" has mode {mode:o}: only the bits {MODE_BITS:o} are allowed")]
-    Mode {
-        /// Path of the entry.
-        path: SafePath,
-        /// Mode of the entry.
-        mode: u32,
-    },
+    Mode { path: SafePath, mode: u32 },
     /// A chunk is empty or too large.
     #[error("\"{path}\" has a chunk of {len} bytes: 1 to {CHUNK_BYTES_MAX} are allowed")]
-    ChunkLen {
-        /// Path of the file.
-        path: SafePath,
-        /// Length of the chunk.
-        len: u32,
-    },
-    /// A hash has two lengths, so at least one is wrong.
+    ChunkLen { path: SafePath, len: u32 },
+    /// The same hash occurs with two lengths, so at least one is wrong.
     #[error("\"{0}\" has a chunk that has another length elsewhere")]
     ChunkLenDiffers(SafePath),
     /// The size of a file differs from the sum of its chunks.
     #[error("\"{path}\" has {size} bytes, but its chunks have {chunks}")]
     Size {
-        /// Path of the file.
         path: SafePath,
         /// Size that the manifest states.
         size: u64,
@@ -152,37 +127,23 @@ pub enum ManifestError {
     #[error(
         "\"{path}\" is a link to {target:?}, which is empty, absolute or too long. A link must be relative and stay inside the release; for users' files elsewhere, see `persist`"
     )]
-    LinkTarget {
-        /// Path of the link.
-        path: SafePath,
-        /// Target of the link.
-        target: String,
-    },
+    LinkTarget { path: SafePath, target: String },
     /// A link leads out of the release, directly or through other links.
     #[error("\"{path}\" is a link to \"{target}\", which leads out of the release")]
-    LinkOutside {
-        /// Path of the link.
-        path: SafePath,
-        /// Target of the link.
-        target: String,
-    },
+    LinkOutside { path: SafePath, target: String },
     /// A link leads back to itself, or through more links than the kernel follows.
     #[error("\"{path}\" is a link to \"{target}\", which leads back to itself")]
-    LinkLoop {
-        /// Path of the link.
-        path: SafePath,
-        /// Target of the link.
-        target: String,
-    },
+    LinkLoop { path: SafePath, target: String },
 }
 
-/// Checked tree of a release, which may be written to a disk.
+/// Validated file tree of a release, which is safe to write to a disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Manifest {
     params: ChunkParams,
     service: Option<ServiceSpec>,
     entries: Vec<ManifestEntry>,
-    /// Whether two paths differ only in case. Daemons before level 4 refuse that, so the mark keeps such a release from them.
+    /// Whether two paths differ only in case. Daemons below level 4 reject such paths, so this
+    /// field raises the level that the release needs.
     #[serde(with = "Field::<4>")]
     needs_case: bool,
     #[serde(skip)]
@@ -200,10 +161,6 @@ pub struct UnverifiedManifest {
 }
 
 impl UnverifiedManifest {
-    /// Decodes the frame of a manifest.
-    ///
-    /// # Errors
-    /// The bytes are not a manifest.
     pub fn decode(frame: &[u8]) -> Result<Self, ManifestError> {
         Ok(or_format_v1::<ManifestV1, _>(
             codec::decode_with_limit::<Self, MANIFEST_BYTES_MAX>(frame),
@@ -212,9 +169,6 @@ impl UnverifiedManifest {
     }
 
     /// Checks that the manifest is consistent and that nothing in it can leave its tree.
-    ///
-    /// # Errors
-    /// See [`ManifestError`].
     pub fn verify(self) -> Result<Manifest, ManifestError> {
         let parsed = self.entries.into_iter().map(|entry| {
             Ok(ManifestEntry { path: SafePath::try_from(entry.path)?, kind: entry.kind })
@@ -229,10 +183,7 @@ impl UnverifiedManifest {
 }
 
 impl Manifest {
-    /// Creates a manifest of these entries, in any order.
-    ///
-    /// # Errors
-    /// See [`ManifestError`].
+    /// Creates a manifest from entries in any order.
     pub fn new(
         params: ChunkParams,
         service: Option<ServiceSpec>,
@@ -242,10 +193,8 @@ impl Manifest {
         Self::validate(params, service, entries)
     }
 
-    /// Decodes the manifest in `frame`, which must be the one that `header` names.
-    ///
-    /// # Errors
-    /// The manifest is another one or is refused.
+    /// Decodes and validates the manifest in `frame`, which must match the hashes and sizes in
+    /// `header`.
     pub fn decode_for_header(header: &Header, frame: &[u8]) -> Result<Self, ManifestError> {
         if !matches_pieces(frame, &header.manifest) {
             return Err(ManifestError::HashMismatch);
@@ -279,28 +228,26 @@ impl Manifest {
         Ok(Self { params, service, entries, needs_case, unique_chunks })
     }
 
-    /// Returns the chunking parameters.
     pub fn params(&self) -> ChunkParams {
         self.params
     }
 
-    /// Returns the service definition, if the release has one.
     pub fn service(&self) -> Option<&ServiceSpec> {
         self.service.as_ref()
     }
 
-    /// Returns all entries, ordered by the bytes of their paths, so that a directory comes before its content.
+    /// Returns all entries, ordered by the bytes of their paths, so that a directory comes before
+    /// its content.
     pub fn entries(&self) -> &[ManifestEntry] {
         &self.entries
     }
 
-    /// Returns the entry at `path`.
     pub fn get(&self, path: &str) -> Option<&ManifestEntry> {
         find(&self.entries, path)
     }
 
-    /// Returns the distinct chunks in the order of their first occurrence. Nodes refer to a chunk by its index in this
-    /// list.
+    /// Returns the distinct chunks in the order of their first occurrence. Nodes refer to a chunk
+    /// by its index in this list.
     pub fn unique_chunks(&self) -> &[ChunkRef] {
         &self.unique_chunks
     }
@@ -310,13 +257,12 @@ impl Manifest {
         (0..).zip(&self.unique_chunks).map(|(index, chunk)| (chunk.hash, index)).collect_map()
     }
 
-    /// Returns the bytes of all files.
+    /// Returns the total size of all files.
     pub fn size_bytes(&self) -> u64 {
-        // The sum cannot overflow: the check of the manifest has already added it up.
+        // The sum cannot overflow, because `check_sizes` has already computed it.
         self.entries.iter().map(|entry| file_size(&entry.kind)).sum()
     }
 
-    /// Returns the number of files.
     pub fn file_count(&self) -> u64 {
         self.entries.iter().filter(|entry| matches!(entry.kind, EntryKind::File { .. })).count()
             as u64
@@ -327,16 +273,12 @@ impl Manifest {
         codec::encode(self)
     }
 
-    /// Decodes and checks the manifest in `frame`.
-    ///
-    /// # Errors
-    /// See [`ManifestError`].
     pub fn decode(frame: &[u8]) -> Result<Self, ManifestError> {
         UnverifiedManifest::decode(frame)?.verify()
     }
 
-    /// Cuts the frame of a manifest into the pieces in which it travels, and returns the range of each. Boundaries
-    /// depend on the content, so that a small change affects few pieces.
+    /// Cuts the encoded manifest into the pieces in which it is transferred, and returns the range
+    /// of each. Boundaries depend on the content, so that a small change affects few pieces.
     pub fn pieces(frame: &[u8]) -> Vec<(ChunkRef, Range<usize>)> {
         let placed = ChunkParams::SMALL.cut(frame).scan(0, |end, piece| {
             let start = *end;
@@ -346,14 +288,15 @@ impl Manifest {
         placed.collect()
     }
 
-    /// Returns all positions of each chunk in [`unique_chunks`](Self::unique_chunks), in the same order.
+    /// Returns all positions of each chunk in [`unique_chunks`](Self::unique_chunks), in the same
+    /// order.
     pub fn chunk_locations(&self) -> Vec<Vec<ChunkLocation>> {
         let mut all = vec![Vec::new(); self.unique_chunks.len()];
         for ((location, _), index) in
             dedup::locations(self).zip(dedup::distinct_indexes(&self.entries))
         {
             if let Some(places) = all.get_mut(index) {
-                // Nearly all chunks have one place, and a `Vec` would reserve four.
+                // Nearly all chunks have one location, and a `Vec` would reserve room for four.
                 places.reserve_exact(usize::from(places.is_empty()));
                 places.push(location);
             }
@@ -361,7 +304,7 @@ impl Manifest {
         all
     }
 
-    /// Encodes the manifest for transfer: its frame, and the pieces that the header names.
+    /// Encodes the manifest for transfer. Returns its frame, and the pieces that the header lists.
     ///
     /// # Errors
     /// The manifest is too large.
@@ -398,7 +341,8 @@ pub fn matches_pieces(frame: &[u8], pieces: &[ChunkRef]) -> bool {
     all_match && rest.is_empty()
 }
 
-/// Refuses a root that is no directory, and a fallback that is no file. Each entry has directories for parents, so no link leads there.
+/// Checks that the site's root is a directory and its fallback is a file. The parents of every
+/// entry are directories, so neither path passes through a link.
 fn check_site(rules: &SiteRules, entries: &[ManifestEntry]) -> Result<(), SpecError> {
     let fallback = rules.fallback_path();
     for (key, path) in rules.fixed_paths() {

@@ -16,17 +16,17 @@ pub struct Origin {
     pub is_modified: bool,
 }
 
-/// Digits of a commit's id that make a version.
+/// Length of an abbreviated commit id, which also serves as a version.
 const SHORT_COMMIT_LEN: usize = 12;
 
 impl Origin {
-    /// Returns the first digits of the commit's id, which make a version.
+    /// Returns the abbreviated commit id, which also serves as a version.
     pub fn short_commit(&self) -> &str {
         short_commit(&self.commit)
     }
 }
 
-/// Returns the first digits of a commit's id, as people see them everywhere.
+/// Abbreviates a commit id as baton displays it everywhere.
 pub fn short_commit(id: &str) -> &str {
     id.get(..SHORT_COMMIT_LEN).unwrap_or(id)
 }

@@ -1,6 +1,8 @@
-//! Portion of a large file, which travels while the seed still reads the rest of its release.
+//! A *portion* is a run of chunks of a large file. The seed sends it while it is still reading the
+//! rest of the release, so that the transfer starts early.
 //!
-//! A portion names no path and no release. Its bytes get into a release only where a signed manifest has the same hashes.
+//! A portion refers to no path and no release. Its bytes become part of a release only if a signed
+//! manifest lists the same hashes.
 
 use std::collections::BTreeSet;
 
@@ -10,51 +12,55 @@ use baton_base::id::{ChunkHash, NodeId, ReleaseId, ServiceName};
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::ReleaseSignature;
 
-/// Bytes of all portions that a node holds: what a link of 10 Gbit/s carries in more than three seconds.
+/// Maximum total size of the portions on a node. A 10 Gbit/s link needs more than three seconds to
+/// fill it.
 pub const QUOTA_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 
-/// Most chunks of one portion.
+/// Maximum number of chunks in a portion.
 pub const CHUNKS_MAX: usize = 512;
 
-/// Fewest chunks of a portion. Single changes in a known file wait for the release, and the first chunks of a segment only seem new.
+/// Minimum number of chunks in a portion. Isolated changes in a known file can wait for the
+/// release, and the first chunks of a segment only appear to be new.
 const CHUNKS_MIN: usize = 12;
 
-/// Portions take at most one part in so many of the free space.
+/// Portions use at most the free disk space divided by this number.
 const FREE_SPACE_DIVISOR: u64 = 4;
 
-/// Least that a chunk counts against the quota, which thus also limits the memory for their list.
+/// Minimum that a chunk counts against the quota, so that the quota also limits the memory for the
+/// list of chunks.
 const CHUNK_COST_BYTES_MIN: u32 = 16 * 1024;
 
-/// Chunks that follow each other in a file.
+/// Consecutive chunks of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Portion {
-    /// Node that reads the file. No other one can offer the portion.
+    /// Node that reads the file. No other node can offer the portion.
     pub seed: NodeId,
-    /// Service of the coming release.
+    /// Service of the upcoming release.
     pub service: ServiceName,
     /// Newest release of that service on the seed, which has none of the chunks.
     pub base: Option<ReleaseId>,
     /// Number that the seed has given to the file.
     pub file: u64,
-    /// Place of the first chunk in the file.
+    /// Offset of the first chunk in the file, in bytes.
     pub offset: u64,
-    /// The chunks.
     pub chunks: Vec<ChunkRef>,
 }
 
 impl Portion {
-    /// Returns the bytes that the portion takes of [`QUOTA_BYTES`].
+    /// Returns how much the portion counts against [`QUOTA_BYTES`].
     pub fn cost(&self) -> u64 {
         self.chunks.iter().map(|it| u64::from(it.len.max(CHUNK_COST_BYTES_MIN))).sum()
     }
 
-    /// Returns whether a disk with `free` bytes takes the portion, beside those that it has `held` so far.
+    /// Returns whether a disk with `free` bytes has room for the portion, in addition to `held`
+    /// bytes of other portions.
     pub fn fits(&self, held: u64, free: u64) -> bool {
         held + self.cost() <= free / FREE_SPACE_DIVISOR
     }
 }
 
-/// Returns the runs of new chunks that are worth a portion. `cuts` follow each other, with their offsets, and are `known` afterwards.
+/// Returns the runs of new chunks that are long enough for a portion. `cuts` are consecutive chunks
+/// with their offsets. Adds them all to `known`.
 pub fn new_chunk_runs<'a>(
     known: &mut BTreeSet<ChunkHash>,
     cuts: &'a [(u64, ChunkRef)],
@@ -82,18 +88,20 @@ impl SignedPortion {
 /// Command about portions for the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PortionCommand {
-    /// Make a place for the chunks. Answered by `Reserved`, unless the store has none to spare.
+    /// Allocate space for the chunks. The store responds with `Reserved`, unless it has no space to
+    /// spare.
     Reserve(ReleaseId, Portion),
-    /// Delete the portions of a service that no release has taken. Not answered.
+    /// Delete the portions of a service that no release has used. There is no response.
     Discard(ServiceName),
 }
 
-/// News of the store about portions.
+/// Event about portions from the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PortionEvent {
     /// This node has read a portion, and can send it.
     Cut(SignedPortion, Portion),
-    /// This node has ended its reading for a service, with a release or without one.
+    /// This node has finished reading the files of a service, whether or not that produced a
+    /// release.
     ReadFinished(ServiceName),
     /// The chunks of a portion can be written.
     Reserved(ReleaseId, Portion),

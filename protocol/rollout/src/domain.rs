@@ -1,4 +1,4 @@
-//! Name under which users reach a site.
+//! Validated domain name of a site.
 
 use core::fmt;
 use core::str::FromStr;
@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use baton_base::text;
 
-/// Bytes of a domain. DNS allows 253, but the name also becomes a part of the names of files.
+/// DNS allows 253 bytes, but the domain also becomes part of file names.
 pub const DOMAIN_BYTES_MAX: usize = 200;
 
-/// Bytes between two dots.
+/// Maximum length of the part between two dots.
 const LABEL_BYTES_MAX: usize = 63;
 
 /// Domain in small letters, such as `shop.example`. It has nothing that nginx, a shell or a path would interpret.
@@ -20,7 +20,6 @@ const LABEL_BYTES_MAX: usize = 63;
 pub struct Domain(String);
 
 impl Domain {
-    /// Returns the domain as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -1,4 +1,5 @@
-//! Group behind an *outer balancer*, such as that of a cloud. Each server has its own nginx in front of its two slots.
+//! Settings for a group behind an *external balancer*, such as a cloud load balancer. Each server
+//! runs its own nginx in front of its two slots.
 
 use core::fmt;
 use core::net::IpAddr;
@@ -11,16 +12,18 @@ use serde::{Deserialize, Serialize};
 
 use baton_base::text;
 
-/// Networks of one outer balancer.
+/// Maximum number of networks of an external balancer.
 pub const NETWORKS_MAX: usize = 64;
 
-/// Path at which the outer balancer checks a server.
+/// Path of the external balancer's health check.
 pub const HEALTH_PATH: &str = "/baton-health";
 
-/// Time that an outer balancer gets to take a server out, unless the release names one. The balancer of AWS needs 60 s by default.
+/// Time that an external balancer gets to take a server out of rotation, unless the release sets
+/// one. AWS's balancer needs 60 s by default.
 pub const DEREGISTRATION_DELAY: Duration = Duration::from_secs(75);
 
-/// Time that it gets to take a server back. The balancer of AWS needs 150 s by default.
+/// Time that an external balancer gets to put a server back into rotation. AWS's balancer needs
+/// 150 s by default.
 pub const REGISTRATION_DELAY: Duration = Duration::from_secs(165);
 
 /// Outer balancer of a group.
@@ -35,10 +38,8 @@ pub struct ExternalBalancer {
 }
 
 impl ExternalBalancer {
-    /// Checks the values beside the ports of the service.
-    ///
-    /// # Errors
-    /// A value is refused, for the returned reason.
+    /// Validates the settings. `slots` are the two ports of the service, which must differ from
+    /// nginx's port. The error is a message for the user.
     pub fn check(&self, slots: [Option<u16>; 2]) -> Result<(), String> {
         if !(1..=NETWORKS_MAX).contains(&self.networks.len()) {
             return Err(format!("--behind takes 1 to {NETWORKS_MAX} addresses or networks"));

@@ -1,16 +1,18 @@
-//! Decoder for the sentences in which released versions store or send a state. Nothing else may read baton's own words, and the words
-//! here can never change. A new state gets a type.
+//! Parses the English messages in which released versions of baton store or send a state.
+//!
+//! The strings here can never change, and no other module may parse baton's own messages. Represent
+//! any new state as a type.
 
 use crate::agent::report::describe_left_open;
 use crate::cluster::rollout::HoldReason;
 
-/// Words that follow "green" or "stage 2" in the reason of a pause for an approval.
+/// Text that follows "green" or "stage 2" in the reason of a rollout that is paused for approval.
 pub const AWAITS_APPROVAL: &str = " awaits your approval.";
 
-/// Part of each refusal of a version that exists already.
+/// Part of every rejection of a version that already exists.
 pub const VERSION_TAKEN: &str = "with other content";
 
-/// Beginnings of the reasons of the other holds.
+/// Prefixes of the other reasons for which a rollout is paused or blocked.
 pub(crate) const SHARED_FAILURE: &str = "most servers fail their probe";
 pub(crate) const SHARED_PAGE: &str = "a page fails on other servers, too";
 pub(crate) const INCOMPLETE: &str = "rollback incomplete";
@@ -18,31 +20,33 @@ pub(crate) const INCOMPLETE: &str = "rollback incomplete";
 /// Step of a service whose process is not ready yet, and still has time for that.
 pub(crate) const STARTING: &str = "starting";
 
-/// The same under a permit.
+/// Like `STARTING`, but under a permit.
 pub(crate) const PROBING: &str = "probing";
 
-/// Step of a service whose pages fail, and which still has time to mend that.
+/// Step of a service whose pages fail, and which still has time to recover.
 pub(crate) const FAILING_VISIT: &str = "failing its visit";
 
-/// Step of a release of files that is not ready yet. Its copy takes a while if it has many.
+/// Step of a files-only release that is not ready yet. Copying many files takes a while.
 pub(crate) const SWITCHING: &str = "switching its files";
 
-/// Words in the step of a drain that has waited for open connections for a while.
+/// Text in the step of a drain that has waited for open connections for a while.
 pub(crate) const WAITS_FOR_CONNECTIONS: &str = "open connections get up to";
 
-/// Words after the state of a server that HAProxy's own check has taken down. The result of that check follows.
+/// Text after the state of a server that HAProxy's own check has taken down. The result of that
+/// check follows.
 pub const FAILS_CHECK: &str = ", by its check: ";
 
-/// Words in the refusal of a balancer whose log does not have the order for it, perhaps not yet.
+/// Text in the rejection from a balancer whose log does not, or not yet, contain the command that
+/// makes it a balancer of the group.
 pub const NOT_ASSIGNED: &str = "has named it as a balancer of";
 
-/// Beginning of the warning of a plan for a group without a balancer.
+/// Prefix of a plan's warning about a group without a balancer.
 pub const NO_BALANCER: &str = "baton is not connected to a balancer";
 
-/// First words of the work of an upgrade.
+/// Prefix of the maintenance description for an upgrade.
 pub const UPGRADE: &str = "upgrade of baton to ";
 
-/// Returns the kind of the reason for which a rollout was paused or blocked below the sixth level.
+/// Classifies the reason for which a rollout was paused or blocked below level 6.
 pub(crate) fn parse_hold_reason(reason: &str) -> HoldReason {
     // Other reasons have a colon before anything that they quote.
     if reason.split_once(AWAITS_APPROVAL).is_some_and(|(subject, _)| !subject.contains(':')) {
@@ -59,20 +63,20 @@ pub(crate) fn parse_hold_reason(reason: &str) -> HoldReason {
         .map_or(HoldReason::Other, |(_, hold)| hold)
 }
 
-/// Facts in the step of a service, which reports of all levels have as text.
+/// What can be parsed from the step of a service. Health reports of all levels carry the step as
+/// text.
 #[derive(Debug)]
 pub struct ParsedStep<'a> {
-    /// Whether only time keeps the service from being ready.
+    /// Whether the service only needs more time to become ready.
     pub is_starting: bool,
     /// Whether its drain has waited for open connections for a while.
     pub awaits_connections: bool,
     /// Last failure of its probe or its visit.
     pub cause: Option<&'a str>,
-    /// Connections that have outlasted its drain.
+    /// Number of connections that were still open after the drain.
     pub left_open: Option<u32>,
 }
 
-/// Reads the step of a service.
 pub fn parse_step(text: &str) -> ParsedStep<'_> {
     let cause =
         text.split_once(" (").filter(|(name, _)| [STARTING, PROBING, FAILING_VISIT].contains(name));
@@ -92,17 +96,17 @@ pub fn fails_check(state: &str) -> bool {
     state.contains(FAILS_CHECK)
 }
 
-/// Whether a balancer has refused its setup for lack of an order.
+/// Whether a balancer has rejected its setup because its log lacks the operator command.
 pub fn is_missing_command(rejection: &str) -> bool {
     rejection.contains(NOT_ASSIGNED)
 }
 
-/// Whether a warning of a plan is about the lack of a balancer.
+/// Whether a plan's warning is about a missing balancer.
 pub fn is_missing_balancer(warning: &str) -> bool {
     warning.starts_with(NO_BALANCER)
 }
 
-/// Whether maintenance from below the third level is an upgrade.
+/// Whether a maintenance description from below level 3 stands for an upgrade.
 pub(crate) fn is_upgrade(description: &str) -> bool {
     description.starts_with(UPGRADE)
 }

@@ -1,4 +1,5 @@
-//! Serialization of settings as people write them, in formats that people read. Other formats get the plain value.
+//! Serde helpers that write settings as users type them, in human-readable formats such as JSON.
+//! Binary formats get the plain value.
 
 use core::fmt::Display;
 use core::str::FromStr;
@@ -7,7 +8,7 @@ use core::time::Duration;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Text of a value.
+/// Serializes a value through `Display` and `FromStr`.
 pub(crate) mod text {
     use super::*;
 
@@ -35,7 +36,7 @@ pub(crate) mod text {
     }
 }
 
-/// Number of whole milliseconds.
+/// Serializes a duration as whole milliseconds.
 pub(crate) mod milliseconds {
     use super::*;
 

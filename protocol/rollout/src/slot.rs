@@ -1,4 +1,5 @@
-//! Slots: the two places in which a server can run the service of a group. An *instance* is the service in one slot.
+//! A server has up to two *slots* for the service of a group, so that a new release can start
+//! beside the old one. An *instance* is the service in one slot.
 
 use core::fmt;
 use core::str::FromStr;
@@ -7,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use baton_base::id::{GroupName, NodeName};
 
-/// Ending of a name that stands for the second slot. No name of a node or group has a colon.
+/// Suffix of a name in the second slot. It is unambiguous, because names of nodes and groups have
+/// no colon.
 const SECOND_SUFFIX: &str = ":2";
 
 /// Place of an instance on its server. The slots take turns from one release to the next.
@@ -23,15 +25,13 @@ pub enum Slot {
 }
 
 impl Slot {
-    /// All slots.
     pub const BOTH: [Self; 2] = [Self::First, Self::Second];
 
-    /// Returns the other slot.
     pub fn other(self) -> Self {
         self.pick([Self::Second, Self::First])
     }
 
-    /// Returns this slot's value of a pair.
+    /// Returns the element of the pair that belongs to this slot.
     pub fn pick<T>(self, [first, second]: [T; 2]) -> T {
         match self {
             Self::First => first,
@@ -39,13 +39,13 @@ impl Slot {
         }
     }
 
-    /// Returns the name of this slot of a node or group.
+    /// Combines the name of a node or group with this slot.
     pub fn with_name<N: Clone>(self, name: &N) -> SlotName<N> {
         SlotName { name: name.clone(), slot: self }
     }
 }
 
-/// Way in which two instances share the requests of one server.
+/// How two instances share the requests of one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SideBySide {
     /// The second slot has this port, and is a server of its own in the balancers.
@@ -59,7 +59,6 @@ pub enum SideBySide {
 pub struct SlotName<N> {
     /// Name of the node or group.
     pub name: N,
-    /// Slot of the instance.
     pub slot: Slot,
 }
 

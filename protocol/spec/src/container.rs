@@ -1,6 +1,7 @@
-//! Container of a release: the section `[container]` of `baton.toml`.
+//! The `[container]` section of `baton.toml`.
 //!
-//! The engine runs as root. So a release can only name settings that give it no rights on the server.
+//! The container engine runs as root, so a release may only use settings that give it no privileges
+//! on the server.
 
 use core::num::NonZeroU16;
 
@@ -8,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use baton_base::codec::Field;
 
-/// Options of `docker run` and `podman run` that a release may use. Those that end with `=` take any value.
+/// Options of `docker run` and `podman run` that a release may use. Those that end with `=` take
+/// any value.
 const ALLOWED_OPTIONS: [&str; 9] = [
     "--init",
     "--read-only",
@@ -27,17 +29,18 @@ const ALLOWED_OPTIONS: [&str; 9] = [
 pub struct ContainerSpec {
     /// Port inside the container; `None` if the service listens at the server's `port` there, too.
     pub port: Option<NonZeroU16>,
-    /// Program instead of the image's entry point.
+    /// Overrides the image's entry point.
     pub entrypoint: Option<String>,
-    /// User inside the container. The image could name the same one.
+    /// User inside the container. This is harmless, because the image could set the same user.
     pub user: Option<String>,
-    /// Limit of the memory, such as `512m`.
+    /// Memory limit, such as `512m`.
     pub memory: Option<String>,
-    /// Limit of the processors, such as `1.5`.
+    /// CPU limit, such as `1.5`.
     pub cpus: Option<String>,
     /// Further options for the engine.
     pub arguments: Vec<String>,
-    /// Whether tasks, jobs, workers and `baton run` start their commands themselves, and not as arguments of the entry point.
+    /// Whether tasks, jobs, workers and `baton run` start their commands themselves, and not as
+    /// arguments of the entry point.
     #[serde(with = "Field::<6>")]
     pub bypass_entrypoint: bool,
 }
@@ -52,7 +55,7 @@ pub enum ContainerError {
         harmless = ALLOWED_OPTIONS.join(" ")
     )]
     Argument(String),
-    /// The engine cannot read a variable from a file.
+    /// A variable does not fit into the engine's environment file.
     #[error(
         "env: {0:?} cannot be passed to a container: a name has only letters, digits and _ . -, and a value has one line"
     )]
@@ -65,7 +68,7 @@ pub enum ContainerError {
 }
 
 impl ContainerSpec {
-    /// Refuses options that could give rights on the server.
+    /// Rejects options that could give privileges on the server.
     pub(super) fn check(&self) -> Result<(), ContainerError> {
         let is_harmless = |argument: &str| {
             ALLOWED_OPTIONS.iter().any(|option| {
@@ -77,10 +80,8 @@ impl ContainerSpec {
     }
 }
 
-/// Refuses a variable that is not one line `NAME=value`. For other lines, engines pass on their own variables.
-///
-/// # Errors
-/// The name or the value does not fit into such a line.
+/// Rejects a variable that does not fit into one `NAME=value` line. For any other line, engines
+/// pass on their own variables.
 pub fn check_variable(name: &str, value: &str) -> Result<(), ContainerError> {
     let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     let fits = !name.is_empty() && name.chars().all(letter) && !value.contains(['\n', '\r', '\0']);

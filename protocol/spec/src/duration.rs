@@ -1,4 +1,4 @@
-//! Durations as people write them: `500ms`, `10s`, `5min`, `1h30m`, `1.5 hours`, `1d`.
+//! Parses durations as users write them: `500ms`, `10s`, `5min`, `1h30m`, `1.5 hours`, `1d`.
 
 use core::time::Duration;
 
@@ -24,7 +24,7 @@ fn try_parse(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
-    // `5M` may be months, and `1,500s` a second and a half.
+    // Reject ambiguous input: `5M` may mean months, and `1,500s` a second and a half.
     let has_months = text.split(|c: char| !c.is_ascii_alphabetic()).any(|unit| unit == "M");
     let has_comma = text.split(',').skip(1).any(|after| !after.starts_with(' '));
     (!has_months && !has_comma && !text.contains(':')).then_some(())?;

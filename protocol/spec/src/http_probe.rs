@@ -1,33 +1,36 @@
-//! Details of an HTTP probe: its headers, its way to the service, and the answers that count as ready.
+//! Options of an HTTP readiness probe: its headers, how it connects, and which statuses count as
+//! ready.
 
 use core::ops::RangeInclusive;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Headers of one probe. Services need one or two.
+/// Maximum number of headers of a probe. Services need one or two.
 const HEADERS_MAX: usize = 16;
 
 /// Status codes that a probe can expect.
 const STATUS_CODES: RangeInclusive<u16> = 200..=599;
 
-/// Details of an HTTP probe. By default, it asks over TCP without TLS, and expects a status from 200 to 299.
+/// Options of an HTTP probe. By default, it connects over TCP without TLS, and expects a status
+/// from 200 to 299.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpProbeOptions {
-    /// Headers by their names in lower case. They replace those that baton sends by itself, such as `host`.
+    /// Headers by their names in lower case. They replace those that baton sends by itself, such as
+    /// `host`.
     pub headers: BTreeMap<String, String>,
     /// Status codes that count as ready; empty for 200 to 299.
     pub statuses: Vec<u16>,
-    /// Unix socket to connect to, instead of the host in the address. A relative path is below the service's directory.
+    /// Unix socket to connect to, instead of the host in the address. A relative path is below the
+    /// service's directory.
     pub socket: Option<String>,
     /// Whether the address begins with `https://`.
     pub has_tls: bool,
 }
 
-/// Why the details of an HTTP probe are refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HttpProbeError {
-    /// The probe is not one by HTTP.
+    /// The probe does not use HTTP.
     #[error("ready: host, headers, status and socket need the key http")]
     NotHttp,
     /// A header cannot be sent.
@@ -38,7 +41,6 @@ pub enum HttpProbeError {
     /// Two keys set the same header.
     #[error("ready: the header {0} is set twice")]
     DuplicateHeader(String),
-    /// There are too many headers.
     #[error("ready.headers: at most {HEADERS_MAX} are allowed")]
     TooManyHeaders,
     /// A number is no status code.
@@ -55,7 +57,8 @@ impl HttpProbeOptions {
         }
     }
 
-    /// Refuses what would add lines to the request, or could never be answered.
+    /// Rejects headers that would inject lines into the request, and statuses that no response can
+    /// have.
     pub(super) fn check(&self) -> Result<(), HttpProbeError> {
         if self.headers.len() > HEADERS_MAX {
             return Err(HttpProbeError::TooManyHeaders);
@@ -71,7 +74,7 @@ impl HttpProbeOptions {
         wrong.map_or(Ok(()), |status| Err(HttpProbeError::Status(*status)))
     }
 
-    /// Returns whether an answer with this status proves that the service is ready.
+    /// Returns whether a response with this status proves that the service is ready.
     pub fn accepts(&self, status: u16) -> bool {
         match self.statuses.as_slice() {
             [] => (200..300).contains(&status),

@@ -1,4 +1,5 @@
-//! Answers that a release gives on purpose, although their status is 400 or more: `intended` under `[ready]`.
+//! The `intended` key under `[ready]`: responses with a status of 400 or more that a service gives
+//! on purpose. They do not count as failures.
 
 use core::str::FromStr;
 
@@ -7,26 +8,25 @@ use serde::{Deserialize, Serialize};
 use crate::route::{ID_PLACEHOLDER, METHODS, normalize_path};
 use baton_base::limits::PAGE_BYTES_MAX;
 
-/// Entries of one release.
+/// Maximum number of entries in one release.
 pub const INTENDED_MAX: usize = 32;
 
 /// Entry such as `503`, `/old 410` or `POST /orders/* 503`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IntendedResponse {
     method: Option<String>,
-    /// Path that stands for itself and, unless it is `/`, for all below it.
+    /// Path that matches itself and, unless it is `/`, everything below it.
     path: Option<String>,
     status: u16,
 }
 
-/// Entries of a release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IntendedResponses(pub Vec<IntendedResponse>);
 
 impl FromStr for IntendedResponse {
     type Err = String;
 
-    /// Takes the words in any order.
+    /// Accepts method, path and status in any order.
     fn from_str(text: &str) -> Result<Self, String> {
         let error = || {
             format!(
@@ -70,7 +70,8 @@ impl IntendedResponse {
 }
 
 impl IntendedResponses {
-    /// Whether a status is intended for a route, such as `GET /orders/:id`. An empty route stands for an unknown one.
+    /// Whether a status is intended for a route, such as `GET /orders/:id`. An empty route stands
+    /// for an unknown one.
     pub fn covers(&self, route: &str, status: u16) -> bool {
         let (method, path) = route.split_once(' ').unwrap_or_default();
         self.0.iter().any(|entry| {

@@ -1,4 +1,4 @@
-//! Jobs of a release: commands that run at set times, each time on one server of the group.
+//! A *job* is a command that runs on a cron schedule, each time on one server of the group.
 
 use core::time::Duration;
 
@@ -7,16 +7,17 @@ use serde::{Deserialize, Serialize};
 use super::schedule::Schedule;
 use baton_base::id::JobName;
 
-/// Job that a release brings, as its `baton.toml` defines it.
+/// Job as `baton.toml` defines it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSpec {
-    /// Name and times of the job.
+    /// Name, schedule and timeout.
     pub title: JobSummary,
-    /// Program and its arguments. A relative program is a file of the release.
+    /// Executable and its arguments. A relative path refers to a file of the release.
     pub command: Vec<String>,
 }
 
-/// Part of a job that the leader needs, which may not have the release.
+/// Part of a job that goes into the release's header, because the leader needs it and may not have
+/// the release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSummary {
     /// Name of the job, unique in its release.

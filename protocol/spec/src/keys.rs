@@ -1,5 +1,6 @@
-//! Check for unknown keys in configuration files. An unknown key is an error that suggests the nearest known one. If
-//! misspelled keys were ignored, their settings would silently have no effect.
+//! Check for unknown keys in configuration files. An unknown key is an error that suggests the
+//! nearest known one. If misspelled keys were ignored, their settings would silently have no
+//! effect.
 
 use baton_base::text::nearest;
 
@@ -32,11 +33,8 @@ impl UnknownKey {
     }
 }
 
-/// Refuses the first key of `table` that is not in `known`. `section` is the dotted name of the table, empty at the top
-/// level of the file.
-///
-/// # Errors
-/// See [`UnknownKey`].
+/// Rejects the first key of `table` that is not in `known`. `section` is the dotted name of the
+/// table, empty at the top level of the file.
 pub fn check(table: &toml::Table, section: &str, known: &[&'static str]) -> Result<(), UnknownKey> {
     let dotted =
         |key: &str| if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") };

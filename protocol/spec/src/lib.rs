@@ -1,7 +1,8 @@
-//! `baton.toml`: what a release says about its service. `example.toml` explains each key.
+//! Types and parser for `baton.toml`, the file in which a release describes its service.
+//! `example.toml` explains each key.
 //!
-//! Start with [`service`], which has the types and the entry of the reader. [`keys`] and [`duration`] hold for all configuration files.
-//! This crate gets text, and does no I/O.
+//! Start with [`service`], which has the types and exports the parser. [`keys`] and [`duration`]
+//! are shared by all configuration files. This crate takes text and does no I/O.
 
 pub mod container;
 pub mod duration;

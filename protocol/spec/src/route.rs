@@ -1,12 +1,14 @@
-//! Form of a route: a method, and a path with its ids folded.
+//! A *route* is an HTTP method and a path whose ids are replaced by a placeholder, such as
+//! `GET /orders/:id`.
 
-/// Methods that a route can have. The first three change nothing.
+/// Methods that a route can have. The first three are read-only.
 pub const METHODS: [&str; 7] = ["GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE"];
 
 /// Segment that stands for any id.
 pub const ID_PLACEHOLDER: &str = ":id";
 
-/// Returns a path without its query and ids, and without any sign that a terminal, a shell or a chat gives a meaning.
+/// Removes the query from a path, and replaces ids by [`ID_PLACEHOLDER`]. The result has no
+/// characters that are special to a terminal, a shell or a chat.
 pub fn normalize_path(path: &str) -> String {
     let fold = |segment: &str| {
         let is_extension =
@@ -21,7 +23,8 @@ pub fn normalize_path(path: &str) -> String {
     Vec::from_iter(path.split(['?', '#']).next().unwrap_or_default().split('/').map(fold)).join("/")
 }
 
-/// Whether a programmer is likely to have chosen this word, as `v2` or `add-to-cart`, and not a database or a user.
+/// Whether a programmer is likely to have chosen this word, as with `v2` or `add-to-cart`, and not
+/// a database or a visitor.
 fn is_name(word: &str) -> bool {
     let count = |predicate: fn(&u8) -> bool| word.bytes().filter(predicate).count();
     let digits = count(u8::is_ascii_digit);

@@ -1,4 +1,5 @@
-//! Section `[runtime]` of `baton.toml`: the programs that a build installs, and the system's packages that each server needs.
+//! The `[runtime]` section of `baton.toml`: the language runtimes and tools that a build installs,
+//! and the system packages that each server needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,10 +7,10 @@ use serde::Deserialize;
 
 use super::service::SpecError;
 
-/// Directory of a release in which its runtimes lie.
+/// Directory inside a release that holds its runtimes.
 pub const DIRECTORY: &str = ".baton-runtime";
 
-/// Packages in one list, and bytes of a name or a version.
+/// Maximum number of packages in one list, and maximum length of a name or a version.
 pub const PACKAGES_MAX: usize = 100;
 pub(crate) const WORD_BYTES_MAX: usize = 64;
 
@@ -22,7 +23,6 @@ pub const KEYS: [&str; 12] = [
 /// Runtime, or a tool that goes with one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[allow(missing_docs)]
 pub enum RuntimeTool {
     Node,
     Pnpm,
@@ -38,12 +38,13 @@ pub enum RuntimeTool {
 }
 
 impl RuntimeTool {
-    /// Returns its key.
+    /// Returns the tool's key in `[runtime]`.
     pub fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }
 
-    /// Returns whether a release with a process gets it. The others only build.
+    /// Returns whether the tool is copied into a release that runs a process. The other tools are
+    /// only used for the build.
     pub fn is_shipped(self) -> bool {
         matches!(
             self,
@@ -51,7 +52,7 @@ impl RuntimeTool {
         )
     }
 
-    /// Returns the programs that it brings, its own first.
+    /// Returns the executables that the tool provides, the main one first.
     pub fn executables(self) -> &'static [&'static str] {
         match self {
             Self::Node => &["node", "npm", "npx"],
@@ -68,7 +69,7 @@ impl RuntimeTool {
         }
     }
 
-    /// Returns the tool that brings a program.
+    /// Returns the tool that provides an executable.
     pub fn for_executable(executable: &str) -> Option<Self> {
         use RuntimeTool::{Go, Gradle, Java, Maven, Node, Pnpm, Poetry, Python, Ruby, Uv, Yarn};
         [Node, Pnpm, Yarn, Python, Uv, Poetry, Ruby, Java, Maven, Gradle, Go]
@@ -77,16 +78,16 @@ impl RuntimeTool {
     }
 }
 
-/// Content of the section.
+/// The parsed `[runtime]` section.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuntimeSpec {
-    /// Beginning of the version of each tool, such as `22` or `3.13.1`; empty for the newest.
+    /// Version prefix of each tool, such as `22` or `3.13.1`; empty for the newest.
     pub tools: BTreeMap<RuntimeTool, String>,
-    /// Packages of the system, by Debian's names.
+    /// System packages, by their Debian names.
     pub packages: BTreeSet<String>,
 }
 
-/// Checks the names of packages, which become part of a command for people.
+/// Validates package names, because they become part of a command that is suggested to admins.
 pub(crate) fn parse_packages(
     key: &'static str,
     names: Vec<String>,
@@ -107,7 +108,6 @@ pub(crate) fn parse_packages(
     names.into_iter().enumerate().map(checked).collect()
 }
 
-/// Returns whether a text can be the name of a package.
 pub fn is_package_name(text: &str) -> bool {
     text.len() <= WORD_BYTES_MAX
         && text.starts_with(|it: char| it.is_ascii_alphanumeric())
@@ -132,7 +132,7 @@ impl RuntimeSpec {
             let text = match &value {
                 toml::Value::String(text) => text.trim().to_ascii_lowercase(),
                 toml::Value::Integer(number) => number.to_string(),
-                // 3.10 would be 3.1.
+                // Floats are rejected, because 3.10 would become 3.1.
                 _ => {
                     return Err(SpecError::Runtime(format!(
                         "{name}: invalid type: write the version in quotes, such as \"3.10\""
@@ -165,13 +165,13 @@ impl RuntimeSpec {
         }
     }
 
-    /// Returns whether a release with a process has a runtime of its own.
+    /// Returns whether any tool is copied into a release that runs a process.
     pub fn is_shipped(&self) -> bool {
         self.tools.keys().any(|it| it.is_shipped())
     }
 }
 
-/// Returns the numbers of a version, which people also write as `v22` and `22.x`.
+/// Returns the numeric part of a version, which users also write as `v22` and `22.x`.
 fn parse_version(text: &str) -> Option<&str> {
     if matches!(text, "latest" | "*") {
         return Some("");

@@ -1,4 +1,4 @@
-//! Schedules of jobs, in the syntax of cron.
+//! Cron schedules of jobs, evaluated in a time zone.
 
 use core::cmp::Ordering;
 use core::fmt;
@@ -17,9 +17,10 @@ use crate::time_zone::TimeZone;
 use baton_base::limits::SCHEDULE_BYTES_MAX;
 use baton_base::time::UnixTime;
 
-/// Five fields of cron, or a word such as `@daily`.
+/// Five cron fields, or a shorthand such as `@daily`.
 ///
-/// Decoding does not parse the text. Every node must apply the log alike, whatever its version of the parser accepts.
+/// Deserializing does not parse the text, because every node must apply the log in the same way,
+/// whatever its version of the parser accepts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule(String);
 
@@ -67,8 +68,9 @@ impl fmt::Display for Schedule {
 impl Schedule {
     /// Returns the times after `start` at which a job is due, in order.
     ///
-    /// When the clocks change, a job with fixed hours and minutes is still due once: at the end of an hour that is left out, and in
-    /// the first pass of an hour that is repeated. A job with `*` or `/` in these fields follows the time that really passes.
+    /// When daylight saving time changes, a job with a fixed hour and minute is still due once: at
+    /// the end of a skipped hour, and in the first pass of a repeated hour. A job with `*` or `/`
+    /// in these fields follows elapsed time.
     pub fn after(&self, start: UnixTime, zone: &TimeZone) -> impl Iterator<Item = UnixTime> {
         let cron = self.cron().ok();
         let next = move |last: &LocalTime| cron.as_ref()?.find_next_occurrence(last, false).ok();
@@ -76,7 +78,6 @@ impl Schedule {
         times.map(|time| UnixTime(time.0.timestamp().as_second().unsigned_abs()))
     }
 
-    /// Returns whether the text is longer than a release may have it.
     pub fn is_too_long(&self) -> bool {
         self.0.len() > SCHEDULE_BYTES_MAX
     }
@@ -84,7 +85,8 @@ impl Schedule {
     fn cron(&self) -> Result<Cron, CronError> {
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
         let parser = parser.sloppy_ranges(true).fixed_time_rule(FixedTimeRule::NoWildcard);
-        // As in Vixie cron, day and weekday must both match if either begins with `*`. croner knows that only of a bare `*`.
+        // As in Vixie cron, day and weekday must both match if either begins with `*`. croner knows
+        // that only of a bare `*`.
         let fields: Vec<_> = self.0.split_whitespace().collect();
         let needs_both = matches!(fields[..], [_, _, day, _, weekday] if day.starts_with('*') || weekday.starts_with('*'));
         parser.dom_and_dow(needs_both).build().parse(&self.0)
@@ -159,7 +161,8 @@ mod tests {
         assert_eq!(spring, ["30 01:30", "31 01:00", "01 00:30"]);
         let fall = due("30 2 * * *", "2030-10-26T00:00Z", 3);
         assert_eq!(fall, ["26 00:30", "27 00:30", "28 01:30"]);
-        // The leader asks anew after each run, and also in the second pass of the hour.
+        // The leader computes the next time after each run, and also in the second pass of the
+        // hour.
         assert_eq!(due("30 2 * * *", "2030-10-27T00:30Z", 1), ["28 01:30"]);
         assert_eq!(due("30 2 * * *", "2030-10-27T01:10Z", 1), ["28 01:30"]);
         assert_eq!(due("30 2,14 * * *", "2030-03-31T01:00Z", 1), ["31 12:30"]);

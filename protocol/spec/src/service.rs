@@ -1,4 +1,5 @@
-//! Service definition of a release: `baton.toml` at the root of the released tree.
+//! The service definition of a release: how its service is started, probed and drained. It comes
+//! from `baton.toml` at the root of the released tree.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -20,27 +21,24 @@ use baton_base::codec::{Field, Variant};
 use baton_base::id::WorkerName;
 use baton_base::path::SafePath;
 
-/// Number of the signal that usually asks a process to stop.
 const SIGTERM: i32 = 15;
 
 /// Default of `drain.timeout`.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Service definition that a release carries. Texts may contain `${name}`, which each node replaces by the variable in
-/// its own configuration of the group.
+/// Service definition that a release carries. Strings may contain `${name}`, which each node
+/// replaces by the variable in its local configuration of the group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceSpec {
-    /// Start and stop of the service.
     pub run: ProcessSpec,
-    /// Check that the service is ready.
     pub ready: Readiness,
-    /// Removal of the service from traffic.
     pub drain: DrainSpec,
     /// Commands that run once for each release and group, in order.
     pub tasks: Vec<TaskSpec>,
-    /// Directories with static files. While two releases are in service, each has the files of both there.
+    /// Directories with static files. While two releases are in service, each release's directories
+    /// contain the files of both.
     pub assets: Vec<SafePath>,
-    /// Further processes, which get no requests. They also have the variables of `run`.
+    /// Background processes, which get no requests. They inherit the variables of `run`.
     pub workers: BTreeMap<WorkerName, ProcessSpec>,
     /// Settings for all these processes, if the release is an image.
     pub container: Option<ContainerSpec>,
@@ -50,14 +48,16 @@ pub struct ServiceSpec {
     /// Commands that run at set times, each time on one server of the group.
     #[serde(with = "Field::<4>")]
     pub jobs: Vec<JobSpec>,
-    /// Directories in which the release may write. Each server has its own, which begin with the files that the
-    /// release has there, and vanish with the release.
+    /// Directories in which the release may write. Each server has its own copies, which start with
+    /// the release's files and are deleted with the release.
     #[serde(with = "Field::<4>")]
     pub writable: Vec<SafePath>,
-    /// Whether a release of files has workers. This keeps it from daemons of a lower level, which would refuse it.
+    /// Whether a files-only release has workers. The field raises the release's level, because
+    /// daemons of a lower level would reject such a release.
     #[serde(with = "Field::<4>")]
     pub has_workers_beside_files: bool,
-    /// Whether a build has put runtimes into the release, which its processes find first.
+    /// Whether a build has put runtimes into the release. Its processes prefer them to the
+    /// system's.
     #[serde(with = "Field::<5>")]
     pub has_runtime: bool,
     /// Workers that run on only one server of the group.
@@ -69,7 +69,8 @@ pub struct ServiceSpec {
 }
 
 impl ServiceSpec {
-    /// Whether the release needs a process, and has neither a command nor an image, so that only a unit of the server can start it.
+    /// Whether the release needs a process but has neither a command nor an image, so that only a
+    /// custom systemd unit can start it.
     pub fn needs_custom_unit(&self) -> bool {
         self.run.command.is_empty() && self.container.is_none() && !self.is_files
     }
@@ -79,12 +80,10 @@ impl ServiceSpec {
         [&self.run].into_iter().chain(self.workers.values())
     }
 
-    /// Returns the names and times of the tasks.
     pub fn task_summaries(&self) -> Vec<TaskSummary> {
         self.tasks.iter().map(|task| task.title.clone()).collect()
     }
 
-    /// Returns the names and times of the jobs.
     pub fn job_summaries(&self) -> Vec<JobSummary> {
         self.jobs.iter().map(|job| job.title.clone()).collect()
     }
@@ -93,11 +92,13 @@ impl ServiceSpec {
 /// Settings for starting and stopping a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessSpec {
-    /// Program and its arguments. A relative program is a file of the release. Empty if a unit or an image names it.
+    /// Executable and its arguments. A relative path refers to a file of the release. Empty if a
+    /// unit or an image provides the command.
     pub command: Vec<String>,
     /// Environment variables, added to a small fixed set.
     pub env: BTreeMap<String, String>,
-    /// Number of the signal that asks the service to stop; `None` for that of the image, or SIGTERM.
+    /// Number of the signal that asks the service to stop; `None` for that of the image, or
+    /// SIGTERM.
     pub stop_signal: Option<i32>,
     /// Time that the service has to stop before it is killed.
     pub stop_timeout: Duration,
@@ -110,7 +111,7 @@ impl ProcessSpec {
         Self { command: Vec::new(), env, stop_signal: None, stop_timeout }
     }
 
-    /// Returns the number of the signal that stops a program outside of a container.
+    /// Returns the number of the signal that stops a process outside of a container.
     pub fn signal(&self) -> i32 {
         self.stop_signal.unwrap_or(SIGTERM)
     }
@@ -119,21 +120,21 @@ impl ProcessSpec {
 /// Settings of the readiness check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readiness {
-    /// The probe.
     pub probe: ReadinessProbe,
     /// Time between two probes.
     pub interval: Duration,
-    /// Time limit for one answer.
+    /// Timeout of one probe.
     pub timeout: Duration,
     /// Time limit from the start of the service to the first successful probe.
     pub deadline: Duration,
-    /// Details of a probe by HTTP.
+    /// Options of an HTTP probe.
     #[serde(with = "Field::<3>")]
     pub question: HttpProbeOptions,
-    /// Paths that must work, beside the front page that each visit asks for. An empty list turns the visit off.
+    /// Paths that must work, in addition to the front page that each visit requests. An empty list
+    /// turns the visit off.
     #[serde(with = "Field::<5>")]
     pub pages: Option<Vec<String>>,
-    /// Answers that are no failures.
+    /// Error responses that do not count as failures.
     #[serde(with = "Field::<6>")]
     pub intended: IntendedResponses,
 }
@@ -153,7 +154,8 @@ impl Readiness {
         }
     }
 
-    /// Returns the pages of a visit; `None` if there is no visit. `has_site` says that a balancer reaches the service by HTTP.
+    /// Returns the pages that a visit requests; `None` if there is no visit. `has_site` says
+    /// whether a balancer reaches the service by HTTP.
     pub fn pages_to_visit(&self, front_page: &str, has_site: bool) -> Option<Vec<String>> {
         let is_on = match (&self.pages, &self.probe) {
             (Some(pages), _) => !pages.is_empty(),
@@ -164,14 +166,16 @@ impl Readiness {
                 ReadinessProbe::Tcp(_) | ReadinessProbe::Command(_) | ReadinessProbe::Nothing(()),
             ) => has_site,
         };
-        // A site whose probe asks for its login may have no other page that shows its styles.
+        // If the probe requests a login page, that may be the site's only page that loads its
+        // styles.
         let login = || Vec::from_iter(self.probe.path().filter(|path| path.contains("login")));
         let further =
             self.pages.clone().unwrap_or_else(login).into_iter().filter(|it| it != front_page);
         is_on.then(|| [front_page.to_owned()].into_iter().chain(further).collect())
     }
 
-    /// Returns the path at which a balancer gets the same answer with a plain request, if there is one.
+    /// Returns the probe's path if a balancer can use it for a plain request, without further
+    /// options.
     pub fn path(&self) -> Option<String> {
         self.probe.path().filter(|_| self.question == HttpProbeOptions::default())
     }
@@ -186,13 +190,15 @@ pub enum ReadinessProbe {
     Tcp(String),
     /// Command that must exit with 0, run in the release's directory.
     Command(Vec<String>),
-    /// No question: files are ready once they are in their place.
+    /// No probe: a files-only release is ready as soon as its files are in place.
     Nothing(#[serde(with = "Variant::<3>")] ()),
-    /// gRPC's health service at `host:port`, which may be followed by `/` and the name of a service.
+    /// gRPC's health service at `host:port`, which may be followed by `/` and the name of a
+    /// service.
     Grpc(#[serde(with = "Variant::<4>")] String),
 }
 
-/// Bytes of a probe path that a header carries. Longer paths are unlikely to be health checks.
+/// Maximum length of a probe path in a release's header. Longer paths are unlikely to be health
+/// checks.
 const PATH_BYTES_MAX: usize = 256;
 
 impl ReadinessProbe {
@@ -208,13 +214,15 @@ impl ReadinessProbe {
 /// Settings for taking a service out of traffic before it is stopped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainSpec {
-    /// `IP:port` on which the service listens. Drained means that no established connection to it is left. 0.0.0.0
-    /// stands for every address. Without this key, each node takes the group's port at every address.
+    /// `IP:port` on which the service listens. Drained means that no established connection to it
+    /// is left. 0.0.0.0 stands for every address. Without this key, each node takes the group's
+    /// port at every address.
     pub listen: Option<String>,
-    /// Time that open connections have to end once the balancers have stopped sending. After that the service is stopped.
+    /// Time that open connections have to end once the balancers have stopped sending. After that
+    /// the service is stopped.
     pub timeout: Duration,
-    /// Time that the balancer may take to notice that the node drains: its check interval times the number
-    /// of checks it needs, plus a margin. Zero if there is no balancer.
+    /// Time that the balancer may take to notice that the node drains: its check interval times the
+    /// number of checks it needs, plus a margin. Zero if there is no balancer.
     pub balancer_delay: Duration,
     /// Reaction to connections that are still open after `timeout`.
     #[serde(with = "Field::<3>")]

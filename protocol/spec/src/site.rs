@@ -1,6 +1,8 @@
-//! Rules of a site that travel with its release: `root`, `closed` and `fallback` under `[files]`.
+//! Rules for serving a files-only release: `root`, `closed` and `fallback` under `[files]`.
+//! `closed` lists the paths that the web server must not serve.
 //!
-//! They are values, and never lines for nginx. A manifest from another node can hold any text, so each node checks them.
+//! The rules are plain values, never nginx config snippets. A manifest from another node can hold
+//! any text, so each node validates them.
 
 use std::path::Path;
 
@@ -8,42 +10,40 @@ use serde::{Deserialize, Serialize};
 
 use baton_base::path::SafePath;
 
-/// Entries of `closed`. The log holds them for each release.
+/// Maximum number of entries in `closed`. The log holds them for each release.
 pub const CLOSED_MAX: usize = 64;
 
-/// Bytes of a path in these keys.
+/// Maximum length of a path in these keys.
 pub const PATH_BYTES_MAX: usize = 120;
 
-/// Stars in one entry of `closed`. Each one multiplies the work of nginx for a long request path.
+/// Maximum number of `*` in one entry of `closed`. Each one multiplies nginx's work for a long
+/// request path.
 const WILDCARDS_MAX: usize = 2;
 
-/// Beginning of an entry that holds in each directory.
+/// Prefix of an entry that applies in every directory.
 pub const ANY_DIRECTORY: &str = "**/";
 
-/// Rules for the web server that reads a release of files.
+/// Rules for the web server that serves a files-only release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteRules {
-    /// Directory that is served, with an empty text for the top of the release. Without it, the site chooses.
+    /// Document root; an empty string for the top of the release. With `None`, the site's
+    /// configuration decides.
     pub root: Option<String>,
     /// Paths that no request may reach, from the top of the release.
     pub closed: Vec<String>,
-    /// Page below the root that answers the routes of a single-page application.
+    /// Page below the root that is served for the routes of a single-page application.
     pub fallback: Option<String>,
 }
 
-/// Reason why a value under `[files]` is refused.
+/// Why a value under `[files]` is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("files.{key}: {path:?} {fault}")]
 pub struct SiteRuleError {
-    /// Key that has the value.
     pub key: &'static str,
-    /// Value.
     pub path: String,
-    /// Fault of the value.
     pub fault: SiteRuleFault,
 }
 
-/// Fault of a value under `[files]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SiteRuleFault {
     /// The path is empty, or leaves the release.
@@ -55,7 +55,7 @@ pub enum SiteRuleFault {
     /// The list is longer than [`CLOSED_MAX`].
     #[error("is entry {}, and {CLOSED_MAX} are allowed. Name a directory, or a pattern such as *.sql", CLOSED_MAX + 1)]
     TooMany,
-    /// nginx would give a character of the path a meaning.
+    /// The path has a character that is special to nginx.
     #[error("may only have letters, digits and / . _ - + @")]
     Characters,
     /// The pattern has a form that baton does not know.
@@ -66,18 +66,18 @@ pub enum SiteRuleFault {
     /// The fallback could be a script, which nginx would send as text.
     #[error("is no page: name a file that ends in .html, and has no name that begins with a dot")]
     NoPage,
-    /// The service can change what lies there.
+    /// The path is inside a directory that the service can write to.
     #[error("lies in a path of writable, where an upload could become a page or a script")]
     Writable,
-    /// The site would answer nothing, or no route.
+    /// The entry would block the root or the fallback.
     #[error("would close the root or the fallback of the site")]
     ClosesAll,
-    /// The release lacks the path, or has a link there.
+    /// The path is missing from the release, or is a link.
     #[error("is not in the release, or is a link. Check the path, the build's output and exclude")]
     Missing,
 }
 
-/// Returns a path without the beginning and the end that people also write, as in `./dist/` and `/vendor`.
+/// Strips the optional prefixes and suffixes that users write, as in `./dist/` and `/vendor`.
 fn normalize(text: &str) -> String {
     let text = text.trim().trim_end_matches('/');
     let inside = text.strip_prefix("./").unwrap_or(text).trim_start_matches('/');
@@ -101,10 +101,7 @@ fn check_plain(path: &str) -> Result<(), SiteRuleFault> {
     if is_plain { Ok(()) } else { Err(SiteRuleFault::Characters) }
 }
 
-/// Checks the entries of `closed`.
-///
-/// # Errors
-/// The list is too long, or an entry is no path inside a release.
+/// Checks that `closed` is not too long, and that each entry is a valid pattern inside a release.
 pub fn check_closed(entries: &[String]) -> Result<(), SiteRuleError> {
     for (position, entry) in entries.iter().enumerate() {
         let path = entry.strip_prefix(ANY_DIRECTORY).unwrap_or(entry);
@@ -125,7 +122,7 @@ pub fn check_closed(entries: &[String]) -> Result<(), SiteRuleError> {
     Ok(())
 }
 
-/// Returns whether a name fits a pattern in which `*` stands for any text.
+/// Returns whether a name matches a pattern in which `*` stands for any text. Case is ignored.
 pub fn matches_glob(pattern: &str, name: &str) -> bool {
     let (pattern, name) = (pattern.to_ascii_lowercase(), name.to_ascii_lowercase());
     let Some((first, others)) = pattern.split_once('*') else { return pattern == name };
@@ -134,7 +131,7 @@ pub fn matches_glob(pattern: &str, name: &str) -> bool {
     between.is_some_and(|between| between.contains(middle))
 }
 
-/// Returns whether an entry of `closed` covers a path of the release, itself or by one of its parents.
+/// Returns whether an entry of `closed` matches a path of the release or one of its parents.
 pub fn blocks(entry: &str, path: &str) -> bool {
     let names = Vec::from_iter(path.split('/'));
     let (patterns, starts) = match entry.strip_prefix(ANY_DIRECTORY) {
@@ -147,7 +144,8 @@ pub fn blocks(entry: &str, path: &str) -> bool {
 }
 
 impl SiteRules {
-    /// Returns the rules for values as people write them. A fallback without a root lies at the top of the release.
+    /// Creates the rules from the values as users write them. Without a root, the fallback is at
+    /// the top of the release.
     pub(super) fn from_raw(root: Option<&str>, closed: &[String], fallback: Option<&str>) -> Self {
         Self {
             root: root.map(normalize).or_else(|| fallback.map(|_| String::new())),
@@ -162,14 +160,16 @@ impl SiteRules {
         Some(if root.is_empty() { page.clone() } else { format!("{root}/{page}") })
     }
 
-    /// Returns the paths that only the release may fill, each with its key.
+    /// Returns the root and the fallback, each with its key. Only the release may provide their
+    /// content.
     pub fn fixed_paths(&self) -> impl Iterator<Item = (&'static str, String)> {
         let root = self.root.clone().filter(|root| !root.is_empty());
         let all = [("root", root), ("fallback", self.fallback_path())];
         all.into_iter().filter_map(|(key, path)| Some((key, path?)))
     }
 
-    /// Checks the values beside the paths of `writable`.
+    /// Validates the rules. Neither the root nor the fallback may be inside one of the `writable`
+    /// paths.
     pub(super) fn check(&self, writable: &[SafePath]) -> Result<(), SiteRuleError> {
         check_closed(&self.closed)?;
         for (key, path) in self.fixed_paths() {

@@ -1,4 +1,5 @@
-//! Tasks of a release: commands that run once, on one server or on each, before or after the rollout.
+//! A *task* is a command, such as a database migration, that runs once before or after a rollout,
+//! on one server or on each.
 
 use core::fmt;
 use core::time::Duration;
@@ -8,12 +9,12 @@ use serde::{Deserialize, Serialize};
 use baton_base::codec::Field;
 use baton_base::id::TaskName;
 
-/// Task that a release brings, as its `baton.toml` defines it.
+/// Task as `baton.toml` defines it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSpec {
-    /// Name and time of the task.
+    /// Name of the task, and when it runs.
     pub title: TaskSummary,
-    /// Program and its arguments. A relative program is a file of the release.
+    /// Executable and its arguments. A relative path refers to a file of the release.
     pub command: Vec<String>,
     /// Time that the task may take. After that it is killed.
     pub timeout: Duration,

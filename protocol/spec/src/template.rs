@@ -1,4 +1,5 @@
-//! Variables (`${name}`) in a service definition. `$${` stands for a literal `${`, for example in a shell command.
+//! Substitution of variables (`${name}`) in a service definition. `$${` stands for a literal `${`,
+//! for example in a shell command.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Time zone in which schedules and freeze windows are meant.
+//! The time zone in which schedules and freeze windows are interpreted.
 
 use jiff::civil::DateTime;
 use jiff::{Timestamp, Zoned};

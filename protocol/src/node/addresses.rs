@@ -1,7 +1,8 @@
-//! Addresses that change, and copies of this node on other machines.
+//! Handles address changes, and detects a *twin*: a copy of this node that runs on another machine.
 //!
-//! The log records a new address only with a quorum, and the voters may need the new addresses to find each other. So nodes
-//! also tell them directly. A wrong one does no harm, because each connection begins with a proof of the key.
+//! The log records a new address only with a quorum, but the voters may need the new addresses to
+//! find each other. So nodes also send their addresses directly. A wrong address does no harm,
+//! because each connection starts with a proof of the key.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -18,16 +19,17 @@ use baton_base::time::Instant;
 use baton_mesh::membership::{self, NodeAddress};
 use baton_rollout::cluster::roster::{ADDRESSES_MAX, Member};
 
-/// Pause between two searches for the daemon with the later incarnation.
+/// Interval between two searches for the daemon with the later incarnation.
 const TWIN_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Searches in a row that must find nothing. One may fall into a restart of the other daemon.
+/// Number of searches in a row that must find no twin. A single search may coincide with a restart
+/// of the twin.
 const MISSES_MIN: u32 = 2;
 
-/// Knowledge of this node beyond the roster.
+/// Addresses that the roster does not have yet, and the state of the search for a twin.
 #[derive(Debug, Default)]
 pub(super) struct AddressState {
-    /// Addresses that members have told this node themselves.
+    /// Addresses that members have announced for themselves.
     announced: BTreeMap<NodeId, Vec<NodeAddress>>,
     next_search_at: Option<Instant>,
     misses: u32,
@@ -46,7 +48,7 @@ impl Node {
         self.membership.handle(now, membership::Input::Moved { node, addresses });
     }
 
-    /// Tells a member that has connected where the roster is out of date.
+    /// Sends a member that has just connected the addresses for which the roster is out of date.
     pub(super) fn send_changed_addresses(&mut self, to: NodeId) {
         let members = self.replica.cluster().members();
         self.address_state.announced.insert(self.config.node, self.config.addresses.clone());
@@ -58,7 +60,8 @@ impl Node {
         }
     }
 
-    /// Handles the addresses of a member. What it says of itself is passed on, once.
+    /// Handles the addresses of a member. Addresses that a member announces for itself are
+    /// forwarded once.
     pub(super) fn handle_addresses(
         &mut self,
         now: Instant,
@@ -86,8 +89,8 @@ impl Node {
         }
     }
 
-    /// Looks for the daemon whose incarnation the log has instead of this one. Either this disk was restored from a backup, or
-    /// a copy of it runs elsewhere.
+    /// Searches for the daemon whose later incarnation the log has. Either this disk was restored
+    /// from a backup, or a copy of it runs elsewhere.
     pub(super) fn search_twin(&mut self, now: Instant, member: &Member) {
         if self.address_state.next_search_at.is_none() {
             self.outputs.push_back(Output::Diagnostic(NodeDiagnostic::Superseded {
@@ -101,7 +104,7 @@ impl Node {
         }
     }
 
-    /// Takes the place of the other daemon if that is gone: the next start gets an incarnation above its one.
+    /// Replaces the twin if it is gone: the daemon restarts with an incarnation above the twin's.
     pub(super) fn handle_twin_search_result(&mut self, is_found: bool) {
         self.address_state.misses =
             if is_found { 0 } else { self.address_state.misses.saturating_add(1) };

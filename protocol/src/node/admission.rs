@@ -1,4 +1,5 @@
-//! Admission of a node to the mesh: which members it asks, how often, and how they pass the request on.
+//! How a node joins the mesh: which members it sends its application to, how often, and how a
+//! member forwards the application to the log.
 
 use core::time::Duration;
 
@@ -10,20 +11,22 @@ use baton_base::id::NodeId;
 use baton_base::time::Instant;
 use baton_rollout::cluster::command::{ClusterCommand, JoinCandidate};
 
-/// Pause after a refusal. The cause, such as a wrong clock or a name in use, may pass. Each attempt adds a log entry.
+/// Delay after a rejection. The cause, such as a wrong clock or a name in use, may go away, but
+/// each attempt adds a log entry.
 const REJECTION_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Progress of this node's application for membership.
 #[derive(Debug, Default)]
 pub(super) struct JoinAttempt {
-    /// Node that was asked last. A node that sleeps, or is no member yet, never answers.
+    /// Node that got the last application. A node that is asleep, or is not a member yet, never
+    /// responds.
     last_contacted: Option<NodeId>,
-    /// End of the pause after a refusal.
+    /// Earliest time for the next attempt after a rejection.
     retry_at: Instant,
 }
 
 impl JoinAttempt {
-    /// Returns the node to ask next. The connected nodes take turns.
+    /// Returns the node to contact next, round-robin.
     fn next(&self, connected: impl Iterator<Item = NodeId>) -> Option<NodeId> {
         let all: Vec<_> = connected.collect();
         let after = all.iter().find(|node| self.last_contacted.is_none_or(|asked| **node > asked));
@@ -79,7 +82,8 @@ impl Node {
     }
 
     pub(super) fn handle_admission_result(&mut self, now: Instant, verdict: Result<(), String>) {
-        // Several nodes may have been asked. A refusal that arrives after the admission means nothing.
+        // Several nodes may have got the application. A rejection that arrives after the admission
+        // means nothing.
         if let Err(reason) = verdict
             && !self.is_member()
         {

@@ -1,4 +1,4 @@
-//! Connections: opening and closing them, and the proof of membership that comes first.
+//! Handles connections that open and close, and the proof of membership with which each one starts.
 
 use std::sync::Arc;
 
@@ -64,8 +64,9 @@ impl Node {
                 self.hang_up(from, denied.to_string());
             }
             Ok(SessionTrust::Member) => self.admit(now, from),
-            // The peer may apply for membership, or be in a newer roster than this node has. Until then it keeps
-            // the small allowance of an unproven peer, because anybody with an old token gets this far.
+            // The peer may apply for membership, or be in a newer roster than this node has. Until
+            // then it keeps the tight limits of an unauthenticated peer, because anybody with an
+            // old token gets this far.
             Ok(_) => {}
         }
     }

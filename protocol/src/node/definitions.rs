@@ -1,4 +1,5 @@
-//! Definitions of groups as this node is to have them now.
+//! Computes the group definitions that this node should run with, and when a slot can move to a new
+//! port.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use baton_rollout::cluster::settings::definition::LocalDefinition;
 use baton_rollout::slot::Slot;
 
 impl Node {
-    /// Returns for each slot of a group whether it is to give up its port.
+    /// Returns for each slot of a group whether it must move to another port.
     pub(super) fn moving_slots(&self, name: &GroupName) -> [bool; 2] {
         let definition =
             self.cluster().groups().get(name).and_then(|group| group.settings.definition.as_ref());
@@ -21,8 +22,9 @@ impl Node {
             .unwrap_or_default()
     }
 
-    /// Returns the definitions for the next daemon, in which each slot with users keeps its port; `None` if the present ones must stay.
-    /// `has_table` tells the groups of `node.toml`.
+    /// Returns the definitions for the next start of the daemon; `None` if the current ones must
+    /// stay. A slot that is still in use keeps its port. `has_table` returns whether `node.toml`
+    /// has a table for a group.
     pub fn definitions(
         &self,
         now: Instant,
@@ -43,7 +45,8 @@ impl Node {
         Some(all)
     }
 
-    /// Whether this is a request to begin before the log has the node's new ports. The leader compares the balancers with those.
+    /// Whether `command` is a `Begin` that must wait until the log has this node's new ports. The
+    /// leader compares the balancers with the ports in the log.
     pub(super) fn awaits_announcement(&self, command: &ClusterCommand) -> bool {
         let ClusterCommand::Begin { permit, .. } = command else { return false };
         let is_unannounced = || {
@@ -55,7 +58,7 @@ impl Node {
         is_unannounced().unwrap_or(false)
     }
 
-    /// Returns whether any slot waits for its moment to change its port.
+    /// Returns whether any slot is waiting to change its port.
     pub fn has_moving_slots(&self) -> bool {
         self.config.groups.keys().any(|name| self.moving_slots(name).contains(&true))
     }

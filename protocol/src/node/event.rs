@@ -1,4 +1,7 @@
-//! Inputs and outputs of a [`Node`](super::Node), and the requests of people.
+//! Inputs and outputs of a [`Node`](super::Node), and the operations that users can request.
+//!
+//! The *driver* is the daemon or the simulator. It carries out each output, and reports the result
+//! as an input.
 
 use crate::node::settings::ProcessSettings;
 use baton_base::disk::{WriteBatch, WriteToken};
@@ -46,17 +49,13 @@ use baton_rollout::slot::InstanceName;
 pub enum Input {
     /// The time of `poll_timeout` has come.
     Timeout,
-    /// Wall-clock time, reported about once a second. Used only for expiry dates, freeze windows and the audit log.
+    /// Wall-clock time, reported about once a second. Used only for expiry dates, freeze windows
+    /// and the audit log.
     WallClock(UnixTime),
     /// A connection was opened or closed.
     Connection(ConnectionEvent),
     /// A control frame arrived. Frames of one neighbor arrive in order.
-    Control {
-        /// Sender.
-        from: NodeId,
-        /// Encoded message.
-        frame: Vec<u8>,
-    },
+    Control { from: NodeId, frame: Vec<u8> },
     /// A chunk was received or sent, or could not be.
     Transfer(TransferEvent),
     /// A batch of writes is synced to disk.
@@ -65,42 +64,42 @@ pub enum Input {
     Store(StoreEvent),
     /// The runtime reports an event of a group's service.
     Service(InstanceName, ServiceEvent),
-    /// The task under this permit has ended, or nobody knows how it has.
+    /// The task under this permit has ended, possibly with an unknown outcome.
     TaskEnded(PermitId, TaskOutcome),
-    /// This run of a job has ended, or nobody knows how it has.
+    /// This run of a job has ended, possibly with an unknown outcome.
     JobEnded(RunId, TaskOutcome),
-    /// All processes that runs of jobs have left on this node.
+    /// All processes that job runs have left behind on this node.
     Leftovers(Vec<LeftoverProcesses>),
-    /// The runtime has done what it can about the service of a removed group.
+    /// The runtime has cleaned up the service of a removed group, as far as it could.
     Cleared(GroupName, ServiceRemains),
-    /// No worker runs any more that this order forbids.
+    /// All workers that these limits forbid have stopped.
     WorkersLimited(GroupName, WorkerLimits),
-    /// State of the sites that the balancer beside this node has for a group in maintenance.
+    /// State of the local balancer's sites for a group in maintenance.
     Closure(GroupName, Option<ClosureReport>),
-    /// The balancer beside this node was read, for a group that this node watches.
+    /// Status that was read from the local balancer, for a group that this node watches.
     Balancer(GroupName, BalancerStatus),
-    /// All remarks on the configuration of that balancer.
+    /// All warnings about the local balancer's configuration.
     BalancerWarnings(GroupName, Vec<BalancerConfigWarning>),
-    /// Site that the balancer has in front of a group, if it reaches that by HTTP.
+    /// The balancer's site for a group, if the balancer reaches the group by HTTP.
     Site(GroupName, Option<BalancerSite>),
-    /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
+    /// Groups whose nginx site is still the one that baton 0.5 set up.
     LegacySites(std::collections::BTreeSet<GroupName>),
     /// The runtime has measured a gate.
     Measured(GateMeasurement, GateResult),
-    /// Result of the visit of a real site.
+    /// Result of a visit of the live site.
     SiteVisited(GroupName, SiteVisitResult),
-    /// This machine has other addresses now.
+    /// The addresses of this machine have changed.
     Addresses(Vec<NodeAddress>),
-    /// The runtime has looked for another daemon with the key of this node.
+    /// The runtime has searched for a twin: another daemon with this node's key.
     TwinSearchDone {
-        /// Whether one has answered.
+        /// Whether a twin has responded.
         is_found: bool,
     },
-    /// A person wants a release of the log on this node, whether a group needs it or not.
+    /// A user wants a registered release on this node, whether a group needs it or not.
     Fetch(ReleaseId),
-    /// A person wants all releases on this node checked, and repaired.
+    /// A user wants all releases on this node verified and repaired.
     Scrub,
-    /// A person made a request. Answered by [`Output::Response`].
+    /// A user has requested an operation. The node responds with [`Output::Response`].
     Operate(RequestId, Operation),
 }
 
@@ -109,97 +108,81 @@ pub enum Input {
 pub enum Output {
     /// Open or close a connection.
     Connection(ConnectionCommand),
-    /// Accept more than a few frames from a node, which has proved its membership.
+    /// Lift the limit on frames from this node, which has proved its membership.
     Admit(NodeId),
     /// Send a control frame, in order.
-    Send {
-        /// Receiver.
-        to: NodeId,
-        /// Encoded message.
-        frame: Vec<u8>,
-    },
+    Send { to: NodeId, frame: Vec<u8> },
     /// Start or stop an upload.
     Transfer(TransferCommand),
-    /// Make these writes durable, all or none and in order. Answered by `Persisted`.
+    /// Make these writes durable, atomically and in order. The driver responds with `Persisted`.
     Persist(WriteBatch),
     /// Run a command of the store. Commands for one release run in order.
     Store(StoreCommand),
     /// Run an action in the runtime of a group's service.
     Service(InstanceName, ServiceAction),
-    /// Run a task, or find out how it has ended. Answered by `TaskEnded`.
+    /// Run a task, or find out how it has ended. The driver responds with `TaskEnded`.
     Task(TaskAction),
-    /// Run a job, or find out how its run has ended. Answered by `JobEnded`.
+    /// Run a job, or find out how its run has ended. The driver responds with `JobEnded`.
     Job(JobAction),
-    /// Stop the service of a removed group for good. Answered by `Cleared`.
+    /// Stop the service of a removed group permanently. The driver responds with `Cleared`.
     Clear(GroupName),
-    /// Limits for the workers of a group. Answered by `WorkersLimited`, unless another order comes first.
+    /// Limit the workers of a group. The driver responds with `WorkersLimited`, unless newer limits
+    /// arrive first.
     LimitWorkers(GroupName, WorkerLimits),
-    /// Settings with which the processes of a group start from now on. Not answered.
+    /// Start the processes of a group with these settings from now on. There is no response.
     Settings(GroupName, ProcessSettings),
-    /// Measure a gate. Answered by `Measured`.
+    /// Measure a gate. The driver responds with `Measured`.
     Measure(GateMeasurement),
-    /// Visit of a real site to make. Answered by `SiteVisited`.
+    /// Visit the live site. The driver responds with `SiteVisited`.
     VisitSite(GroupName, SiteVisitRequest),
-    /// Find out whether a daemon with the key of this node answers at one of these addresses. Answered by `TwinSearchDone`.
+    /// Find out whether a daemon with this node's key responds at one of these addresses. The
+    /// driver responds with `TwinSearchDone`.
     SearchTwin(Vec<NodeAddress>),
-    /// End this daemon, and start another one.
+    /// Restart the daemon.
     Restart,
-    /// Answer a request of a person.
+    /// Respond to a user's request.
     Response(RequestId, Result<OperationResponse, OperationError>),
-    /// Answer a query of a person on another node, by [`Message::QueryAnswer`](crate::wire::Message).
+    /// Respond to a user's query from another node, with
+    /// [`Message::QueryAnswer`](crate::wire::Message).
     Query {
-        /// Node that asks.
         from: NodeId,
-        /// Number that the asking node gave to the query.
+        /// Number that the sender gave to the query.
         number: u64,
         /// Query in the format of the daemon's API.
         query: Vec<u8>,
     },
-    /// Deliver the answer to a query of a person on this node.
+    /// Deliver the response to a query that a user has made on this node.
     QueryResponse {
-        /// Node that answers.
         from: NodeId,
         /// Number that this node gave to the query.
         number: u64,
-        /// Answer in the format of the daemon's API.
+        /// Response in the format of the daemon's API.
         response: Vec<u8>,
     },
-    /// Write a message to the node's own log.
+    /// Write a message to the daemon's diagnostic log.
     Diagnostic(NodeDiagnostic),
 }
 
-/// Message for the node's own log, not for the replicated one.
+/// Message for the daemon's diagnostic log, not for the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeDiagnostic {
     /// This node is a member.
-    Member {
-        /// Name of this node.
-        name: NodeName,
-    },
+    Member { name: NodeName },
     /// The mesh refused to admit this node.
-    NotAdmitted {
-        /// Reason of the refusal.
-        reason: String,
-    },
+    NotAdmitted { reason: String },
     /// The leader of the replicated log has changed. `None` if no leader is known.
     Leader(Option<NodeId>),
     /// A peer broke the protocol, as no correct node does.
-    Misbehaved {
-        /// Node that broke the protocol.
-        node: NodeId,
-        /// Description of the violation.
-        reason: String,
-    },
+    Misbehaved { node: NodeId, reason: String },
     /// A rollout has changed.
     Rollout {
-        /// Group of the rollout.
         group: GroupName,
-        /// Rollout that changed.
         rollout: RolloutId,
         /// Description of the new phase.
         phase: String,
     },
-    /// The mesh knows a later incarnation of this node. Its disk is old or copied, so it changes nothing.
+    /// The mesh knows a later incarnation of this node. This node's disk is old or copied, so the
+    /// node makes no changes.
     Superseded {
         /// Later incarnation.
         by: Incarnation,
@@ -212,152 +195,113 @@ pub enum NodeDiagnostic {
         level: Level,
     },
     /// The voter of this node has failed. Chunks and services are not affected.
-    VoterFailed {
-        /// Description of the failure.
-        reason: String,
-    },
+    VoterFailed { reason: String },
 }
 
-/// Request of a person.
+/// Request of a user. In each variant, `person` is the name of that user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Gives one of the commands that carry out a group's document.
+    /// Submits one of the commands that apply a group's document.
     EditGroup(Box<baton_rollout::cluster::command::ClusterCommand>),
     /// Defines a group, or adds to its definition.
     DefineGroup {
-        /// Group to define.
         group: GroupName,
         /// Ports and paths of its service.
         layout: ServiceLayout,
-        /// Further servers.
+        /// Servers to add.
         servers: Vec<NodeName>,
-        /// Further servers beside its balancers.
+        /// Balancer servers to add.
         balancers: Vec<NodeName>,
-        /// New place of its builds.
+        /// Where the group's builds run from now on.
         builder: Option<BuildLocation<NodeName>>,
-        /// Domains in place of the present ones.
+        /// Domains that replace the current ones.
         domains: Option<GroupDomains>,
-        /// Outer balancer in place of the present one.
+        /// External balancer that replaces the current one.
         external_balancer: Option<baton_rollout::external_balancer::ExternalBalancer>,
         /// Further paths in containers whose databases may be discarded; an empty set revokes all.
         disposable: Option<std::collections::BTreeSet<String>>,
-        /// Person who gives the order.
         person: String,
     },
-    /// State that the balancer beside a silent node is off.
+    /// Declare that the balancer on an unreachable node is switched off.
     BalancerOff {
-        /// Node beside the balancer.
+        /// Node that runs the balancer.
         node: NodeName,
-        /// Person who asked.
         person: String,
     },
-    /// Let a group do without the balancers that it has lost.
+    /// Let a group continue without the balancers that it has lost.
     ForgetBalancers {
         /// Group that has lost them.
         group: GroupName,
-        /// Person who asked.
         person: String,
     },
     /// Report the certificates that this node's balancer has for a group.
     ReportCertificates(GroupName, CertificateReport),
     /// Changes `vars` and variables of a group.
     ChangeSettings(SealedChange),
-    /// Replaces the own lines of a group.
+    /// Replaces the custom config snippets of a group.
     SetSnippets(SnippetsCommand),
-    /// States whether a new server may start.
+    /// Reports whether a new server is consistent with the others, and so may start.
     ReportConsistency(ConsistencyReport),
-    /// Set a group's policy, and make the group if there is none.
+    /// Set a group's policy, and create the group if it does not exist.
     SetGroup {
-        /// Group to change.
         group: GroupName,
         /// Settings to change.
         change: PolicyChange,
-        /// Person who asked.
         person: String,
     },
     /// Register a release of the store in the log. The release spreads in any case.
-    Register {
-        /// Signed header of the release.
-        header: SignedHeader,
-    },
+    Register { header: SignedHeader },
     /// Start a rollout.
     Deploy {
-        /// Group to update.
         group: GroupName,
-        /// Release to roll out.
         release: ReleaseId,
         /// Condition under which the group takes the release.
         direction: RolloutDirection,
-        /// Rollout that must still be the group's last one; the lowest id if the group must have had none.
+        /// Rollout that must still be the group's last one; the lowest id if the group must have
+        /// had none.
         after: Option<RolloutId>,
-        /// Whether the error guard leaves this rollout alone.
+        /// Whether the error guard is off for this rollout.
         skips_guard: bool,
         /// Whether this rollout may restart the last server that serves.
         allow_downtime: bool,
-        /// Person who asked.
         person: String,
     },
     /// Set the limits of the rollback under way.
     LimitRollback {
-        /// Group that goes back.
+        /// Group that is rolling back.
         group: GroupName,
-        /// Limits for this one time.
+        /// Limits for this rollback only.
         limits: RollbackLimits,
-        /// Person who asked.
         person: String,
     },
     /// Restart the service of each member, with the release that the group already has.
     Restart {
-        /// Group to restart.
         group: GroupName,
         /// Only member to restart; `None` for all.
         node: Option<NodeName>,
-        /// Person who asked.
         person: String,
     },
     /// Remove a group, and stop its service on all its servers.
-    RemoveGroup {
-        /// Group to remove.
-        group: GroupName,
-        /// Person who asked.
-        person: String,
-    },
-    /// Take this node out of a group. The service goes on, and no longer counts.
-    LeaveGroup {
-        /// Group to leave.
-        group: GroupName,
-        /// Person who asked.
-        person: String,
-    },
-    /// Steer the rollout under way.
-    Steer {
-        /// Group of the rollout.
-        group: GroupName,
-        /// Order to carry out.
-        order: RolloutOperation,
-        /// Person who asked.
-        person: String,
-    },
-    /// Settle a task that has failed or was interrupted, and continue its rollout.
+    RemoveGroup { group: GroupName, person: String },
+    /// Take this node out of a group. Its service keeps running, but does not count for the group.
+    LeaveGroup { group: GroupName, person: String },
+    /// Control the active rollout, for example pause or resume it.
+    Steer { group: GroupName, order: RolloutOperation, person: String },
+    /// Resolve a task that has failed or was interrupted, and continue its rollout.
     SettleTask {
-        /// Group of the rollout.
         group: GroupName,
-        /// Name of the task.
         task: TaskName,
         /// `true` if its work is done, `false` if it is to run again.
         is_done: bool,
-        /// Person who asked.
         person: String,
     },
     /// Close a permit whose holder cannot close it.
     Override {
-        /// Permit to close.
         permit: PermitId,
-        /// Statement that the holder is fenced.
+        /// Whether the admin declares that the holder is fenced.
         fenced: bool,
         /// Reason, for the audit log.
         reason: String,
-        /// Person who asked.
         person: String,
     },
     /// Request maintenance of a server. Its permit may come much later.
@@ -366,104 +310,72 @@ pub enum Operation {
         node: Option<NodeName>,
         /// Command to run, or another description of the work.
         work: String,
-        /// Person who asked.
         person: String,
-        /// Whether the work is a reboot. Only the server itself may ask for that.
+        /// Whether the work is a reboot. Only the server itself may request that.
         reboots: bool,
-        /// Kind of the work.
         kind: MaintenanceKind,
     },
-    /// Report the state of the work on a server, for example that it is over.
+    /// Report the state of the work on a server, for example that it is done.
     ReportWork {
         /// Server of the maintenance; `None` for this one.
         node: Option<NodeName>,
-        /// Maintenance to report about; `None` for the present one.
+        /// Maintenance to report about; `None` for the current one.
         maintenance: Option<MaintenanceId>,
-        /// New state.
         state: WorkState,
-        /// Person who asked.
         person: String,
     },
     /// Announce the credential of a signing key, for example to revoke the key.
     SetCredential {
         /// Credential that the root key has signed.
         credential: SignedCredential,
-        /// Person who asked.
         person: String,
     },
     /// Announce a join token, so that it can be listed and withdrawn before its first use.
     AnnounceToken {
         /// Grant that the root key has signed.
         grant: SignedGrant,
-        /// Person who asked.
         person: String,
     },
     /// Withdraw a join token.
-    WithdrawToken {
-        /// Token to withdraw.
-        token: KeyId,
-        /// Person who asked.
-        person: String,
-    },
+    WithdrawToken { token: KeyId, person: String },
     /// Let a server take part in more groups.
     ExtendRights {
         /// Server that gets the rights.
         node: NodeName,
         /// Additional rights.
         rights: ServerRights,
-        /// Person who asked.
         person: String,
     },
-    /// Go on as the only voter, after the majority of the voters was lost.
+    /// Continue as the only voter, after the majority of the voters was lost.
     TakeOver {
         /// Takeover that the root key has signed. It names this node.
         takeover: SignedTakeover,
-        /// Whether to go on without changes that only another server knows.
+        /// Whether to continue without the changes that only another server knows.
         as_is: bool,
-        /// Person who asked.
         person: String,
     },
-    /// Start a rollout, by an order that an operator outside the mesh has signed. See
+    /// Submit a command that an operator outside the mesh has signed. See
     /// [`Node::draft_deployment`](super::Node::draft_deployment).
     External(ExternallySignedCommand),
     /// Raise the level of the mesh to that of this node.
-    RaiseLevel {
-        /// Person who asked.
-        person: String,
-    },
+    RaiseLevel { person: String },
     /// Remove a node from the mesh.
-    Remove {
-        /// Node to remove.
-        node: NodeName,
-        /// Person who asked.
-        person: String,
-    },
+    Remove { node: NodeName, person: String },
     /// Remove a node from the mesh, and leave its join token valid.
-    Dismiss {
-        /// Node to remove.
-        node: NodeName,
-        /// Person who asked.
-        person: String,
-    },
+    Dismiss { node: NodeName, person: String },
     /// Leave the mesh. This server must be out of service for maintenance.
-    Leave {
-        /// Person who asked.
-        person: String,
-    },
+    Leave { person: String },
     /// Exclude a node from a group's count, or include it again.
     Quarantine {
-        /// Group of the node.
         group: GroupName,
-        /// Node to exclude or include.
         node: NodeName,
         /// `true` excludes the node, `false` includes it.
         on: bool,
-        /// Person who asked.
         person: String,
     },
 }
 
-/// Answer to a successful request.
+/// Result of a successful operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OperationResponse {
     /// The change is in the log.
@@ -472,11 +384,12 @@ pub enum OperationResponse {
     Rollout(RolloutId),
     /// The request started or changed this maintenance.
     Maintenance(MaintenanceId),
-    /// The servers that this node reaches have cut off the removed server. There is no quorum to record it.
+    /// The servers that this node reaches have cut off the removed server, but there is no quorum
+    /// to record the removal.
     CutOff,
 }
 
-/// Answer to a request that failed.
+/// Why an operation has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OperationError {
     /// The mesh refuses the request. Exit code 2.

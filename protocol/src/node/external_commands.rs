@@ -1,5 +1,6 @@
-//! Orders that come from outside the mesh, for example from a CI system. This node drafts the order, the operator's key
-//! signs it elsewhere, and this node gives it. So the key never comes here.
+//! Operator commands from outside the mesh, for example from a CI system. This node drafts the
+//! command, the operator signs the draft elsewhere, and this node submits it. So the operator's key
+//! never reaches this node.
 
 use crate::node::Node;
 use crate::node::event::{Operation, OperationError, Output};
@@ -17,23 +18,22 @@ use baton_rollout::cluster::signed_command::{
     CommandEnvelope, ExternallySignedCommand, OperatorSignature,
 };
 
-/// First request number of drafts. The numbers of this node's own requests stay below.
+/// Lowest request number of a draft. The numbers of local requests stay below it.
 const DRAFT_NUMBER_MIN: u64 = 1 << 63;
 
-/// Maximum size of an order in bytes: names, and the person who acts.
+/// Maximum size of an external command, which holds little more than a few names.
 const STATEMENT_BYTES_MAX: usize = 1024;
 
 /// Signature of an operator outside the mesh, with the verified credential.
 #[derive(Clone, Debug)]
 pub struct ExternalOperator {
-    /// Signature of the order.
     pub signature: OperatorSignature,
-    /// Credential of the key that signed the order.
     pub credential: Credential,
 }
 
 impl Node {
-    /// Drafts an order to deploy a release, for an operator outside the mesh to sign. `random` makes it differ from all others.
+    /// Drafts a command to deploy a release, for an operator outside the mesh to sign. `random`
+    /// makes the draft unique.
     ///
     /// # Errors
     /// There is no such group.
@@ -46,7 +46,7 @@ impl Node {
         person: String,
     ) -> Result<Vec<u8>, OperationError> {
         let expected = self.group_generation(&group)?;
-        // A CI system goes back to an earlier release by running its old job again.
+        // A CI system rolls back to an earlier release by running its old job again.
         let known = self.cluster().groups().get(&group);
         let direction =
             known.map_or(RolloutDirection::Forward, |group| group.direction_to(release));
@@ -62,10 +62,10 @@ impl Node {
         self.draft(random, ClusterCommand::CreateRollout(new))
     }
 
-    /// Like [`Self::draft_deployment`], for an order about the rollout under way.
+    /// Like [`Self::draft_deployment`], for a command that controls the active rollout.
     ///
     /// # Errors
-    /// There is no such rollout.
+    /// The group has no active rollout.
     pub fn draft_steering(
         &self,
         random: u64,
@@ -89,7 +89,7 @@ impl Node {
         }))
     }
 
-    /// Gives an order that this node has drafted and an operator has signed.
+    /// Submits a command that this node has drafted and an operator has signed.
     pub(super) fn submit_external_command(
         &mut self,
         now: Instant,
@@ -108,8 +108,8 @@ impl Node {
         }
     }
 
-    /// Checks an order from outside. This node signs it too, so it must be of a kind that it drafts: with this
-    /// node's signature, another command would speak for this server.
+    /// Verifies an external command. This node co-signs it, so only the kinds that it drafts are
+    /// accepted: any other command would act in this server's name.
     pub(super) fn verify_external_command(
         &self,
         order: &ExternallySignedCommand,
@@ -124,12 +124,13 @@ impl Node {
             && statement.request >= DRAFT_NUMBER_MIN
             && statement.after <= self.cluster().applied()
             && matches!(statement.command, ClusterCommand::CreateRollout(_) | ClusterCommand::Steer { .. })
-            // This node encodes the order again, and the signature must fit.
+            // This node encodes the command again, and the operator's signature must still match.
             && codec::encode(&statement) == order.statement;
         if !is_draft {
             return Err(refused("this server has not drafted the order".to_owned()));
         }
-        // The key of an operator gives its other orders only on a server.
+        // From outside the mesh, a key may only abort, roll back or promote its own rollouts.
+        // Anything else must be submitted on a server.
         if let RequiredRole::Owner(steering) = statement.command.required_role(statement.by) {
             let checked = self.cluster().check_own_rollout(&credential, steering);
             checked.map_err(|reason| refused(reason.to_string()))?;

@@ -1,4 +1,5 @@
-//! Golden test of the values that a node keeps on disk beside its log (see `consensus/tests/golden.rs`).
+//! Golden test of the values that a node stores on disk in addition to its log (see
+//! `consensus/tests/golden.rs`).
 
 use std::collections::BTreeMap;
 

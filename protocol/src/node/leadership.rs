@@ -1,4 +1,4 @@
-//! Leadership: which node leads the log, and the coordinator while that is this node.
+//! Tracks which node is the leader, and runs the coordinator while this node is.
 
 use core::time::Duration;
 
@@ -19,7 +19,8 @@ use baton_rollout::agent::report::HealthReport;
 use baton_rollout::agent::visit::VisitMessage;
 use baton_rollout::coordinator::{self, Coordinator};
 
-/// Time after which a silent leader counts as unknown. A leader asks every member each second or two.
+/// Time without a message after which the leader counts as unknown. A leader polls every member
+/// each second or two.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {
@@ -54,7 +55,8 @@ impl Node {
         self.entries_from = None;
         self.leader_term = match self.role {
             VoterRole::Leader { term } => term,
-            // A voter learns the term when the new leader asks. A mere follower keeps the highest known term.
+            // A voter learns the term when the new leader polls it. A non-voter keeps the highest
+            // known term.
             _ if self.is_voting() => Term(0),
             _ => self.leader_term,
         };
@@ -85,8 +87,8 @@ impl Node {
         }
     }
 
-    /// Learns the leader from a neighbor. Some neighbors name an old leader long after it has changed, so only a
-    /// newer term counts, unless this node knows no leader.
+    /// Learns the leader from a neighbor. Some neighbors name an old leader long after it has
+    /// changed, so only a newer term counts, unless this node knows no leader.
     pub(super) fn learn_leader(&mut self, now: Instant, from: NodeId, head: LogHead) {
         let is_newer = head.term > self.leader_term || self.leader.is_none();
         if !self.accepts_log_from(from) || head.leader.is_none() || !is_newer {
@@ -97,8 +99,8 @@ impl Node {
         self.leader_term = self.leader_term.max(head.term);
     }
 
-    /// Forgets a leader that has been silent for long, together with its term. A false term would otherwise keep
-    /// this node from ever following another leader.
+    /// Forgets the leader and its term after `LEADER_TIMEOUT` without a message. A false term would
+    /// otherwise keep this node from ever following another leader.
     pub(super) fn expire_leader(&mut self, now: Instant) {
         let is_expired = now.since(self.leader_heard_at) >= LEADER_TIMEOUT;
         if !self.is_voting() && self.leader.is_some() && is_expired {
@@ -141,7 +143,8 @@ impl Node {
         }
     }
 
-    /// Tells a node whose service fails its probe, as the leader, whether the failure is shared.
+    /// As the leader, notifies a node whose service fails its probe of whether most servers of the
+    /// group fail too.
     pub(super) fn send_shared_failure(
         &mut self,
         now: Instant,
@@ -156,7 +159,7 @@ impl Node {
         }
     }
 
-    /// Gives a node, as the leader, a word about the visits of a group.
+    /// As the leader, sends a node an update about the visits of a group.
     pub(super) fn send_visit_update(
         &mut self,
         now: Instant,
@@ -171,7 +174,8 @@ impl Node {
         }
     }
 
-    /// Tells a node with a permit or with two instances, as the leader, whether the balancers send requests to it.
+    /// As the leader, notifies a node with a permit or with two instances of whether the balancers
+    /// send requests to it.
     pub(super) fn send_traffic_update(
         &mut self,
         now: Instant,

@@ -1,7 +1,8 @@
-//! Levels of the other nodes, and the rise of the mesh's level.
+//! Tracks the levels of the other nodes, and raises the level of the mesh. A *level* is a version
+//! of the wire and disk formats.
 //!
-//! A connection has the highest level that both ends understand. Every member is connected to the leader, so the leader knows who
-//! is behind. A server that goes back to an older package gets a new connection.
+//! A connection uses the highest level that both ends understand. Every member is connected to the
+//! leader, so the leader knows who is behind. A server that is downgraded opens a new connection.
 
 use std::collections::BTreeMap;
 
@@ -19,26 +20,27 @@ use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::cluster::level::LevelRaise;
 use baton_rollout::cluster::signed_command::{LogCommand, SignedCommand};
 
-/// Seconds from the upgrade of the last member until the level rises by itself: a week, in which people can go back.
+/// Seconds from the upgrade of the last member until the level rises automatically: a week, in
+/// which admins can still downgrade.
 pub const LEVEL_RISE_DELAY: u64 = 7 * 24 * 60 * 60;
 
-/// Time for which a member that was refused counts as too old. Its daemon dials more often.
+/// Time for which a rejected member counts as too old. Its daemon reconnects more often than that.
 const REJECTION_TTL: Duration = Duration::from_secs(120);
 
-/// Levels of the nodes that are connected, and of the members that were refused.
+/// Levels of the connected nodes, and the members that were rejected as too old.
 #[derive(Debug, Default)]
 pub(super) struct PeerLevels {
     peers: BTreeMap<NodeId, PeerLevel>,
-    /// Members whose daemons are below the mesh's level, and when each was last refused.
+    /// Members whose daemons are below the mesh's level, and when each was last rejected.
     rejected: BTreeMap<NodeId, Instant>,
 }
 
 #[derive(Debug)]
 struct PeerLevel {
     level: Level,
-    /// Time of its upgrade, once it has told this node as its leader.
+    /// When the peer was upgraded. Peers report this only to the leader.
     upgraded_at: Option<UnixTime>,
-    /// Whether this node has told it the time of its own upgrade.
+    /// Whether this node has sent the time of its own upgrade to the peer.
     is_notified: bool,
 }
 
@@ -61,19 +63,21 @@ impl PeerLevels {
     }
 }
 
-/// State of the next rise of the level, as the leader sees it.
+/// Whether and when the mesh's level can rise, as the leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LevelOutlook {
     /// Members whose daemons do not understand the level of the leader.
     pub behind: Vec<NodeId>,
-    /// Members that do not answer, or answer twice, so that their level is unknown.
+    /// Members whose level is unknown, because they do not respond, or because two daemons respond
+    /// for them.
     pub unknown: Vec<NodeId>,
-    /// Time at which the level rises by itself, once all members are upgraded.
+    /// Time at which the level rises automatically. `None` until all members are upgraded.
     pub rises_at: Option<UnixTime>,
 }
 
 impl Node {
-    /// Returns the state of the next rise, if this node leads and understands a higher level than the mesh has.
+    /// Returns the state of the next rise, if this node leads and understands a higher level than
+    /// the mesh has.
     pub fn level_outlook(&self, now: Instant) -> Option<LevelOutlook> {
         self.outlook(now, self.config.level).filter(|_| self.cluster().level() < self.config.level)
     }
@@ -99,7 +103,8 @@ impl Node {
         Some(outlook)
     }
 
-    /// Returns the members that this node has lately refused, because their daemons are below the mesh's level.
+    /// Returns the members that this node has recently rejected, because their daemons are below
+    /// the mesh's level.
     pub fn outdated_members(&self) -> impl Iterator<Item = NodeId> {
         let is_kept_out = |node: &NodeId| {
             self.cluster().members().contains_key(node) && !self.sessions.is_member(*node)
@@ -135,8 +140,10 @@ impl Node {
         self.dry_run(signed)
     }
 
-    /// Checks that a rise will take effect. Older daemons cannot read past its entry, so one that the log refused would lock
-    /// them out of a mesh that has not risen. The result is certain only if no other entry waits, such as one that admits a server.
+    /// Applies a command that raises the level to a copy of the state, to check that it will
+    /// succeed. Older daemons cannot read past its entry, so a rejected entry would lock them out
+    /// of a mesh whose level has not risen. The result is certain only if no other entry is
+    /// pending, such as one that admits a server.
     fn dry_run(&self, signed: &SignedCommand) -> Result<(), String> {
         let mut cluster = self.cluster().clone();
         if self.voter.as_ref().map(Voter::last_index) != Some(cluster.applied()) {
@@ -160,7 +167,8 @@ impl Node {
         }
     }
 
-    /// Tells the leader when this node was upgraded, if that matters and the leader can read it.
+    /// Sends the leader the time of this node's upgrade, once, if their connection is above the
+    /// mesh's level.
     pub(super) fn send_upgrade_time(&mut self, leader: NodeId) {
         let level = self.cluster().level();
         let peer = self.levels.peers.get_mut(&leader);
@@ -170,7 +178,8 @@ impl Node {
         }
     }
 
-    /// Closes the connections to members that are below the mesh's level. Nothing more is taken from them or sent to them.
+    /// Closes the connections to members that are below the mesh's level. Nothing more is accepted
+    /// from them or sent to them.
     pub(super) fn reject_outdated_members(&mut self, now: Instant) {
         let level = self.cluster().level();
         let is_old = |node: &NodeId| self.levels.is_below(*node, level);

@@ -1,4 +1,4 @@
-//! Voter of this node: when it starts, and when it stops for good.
+//! Starts and stops this node's voter, which is its participant in the consensus.
 
 use crate::node::{BatchOwner, Node};
 use crate::wire::Message;
@@ -11,15 +11,16 @@ use baton_mesh::consensus::{self, Voter, VoterRole};
 use baton_rollout::coordinator::voters::VoterStep;
 
 impl Node {
-    /// Starts the voter that the log has allotted to this node, or stops a voter that the log no longer has.
+    /// Starts the voter that the log has allotted to this node, or stops a voter that the log no
+    /// longer has.
     pub(super) fn reconcile_voter(&mut self, now: Instant) {
         let cluster = self.replica.cluster();
         let me = self.config.node;
         let allotted = cluster.members().get(&me).and_then(|member| member.voter);
         let seated = cluster.voters().all().find(|(_, node)| *node == me).map(|(id, _)| id);
         let Some(id) = seated.or(allotted) else {
-            // A voter's id is the log index at which it was allotted. A state older than that index says nothing
-            // about the voter, so the voter must not be stopped.
+            // A voter's id is the log index at which it was allotted. A state older than that index
+            // says nothing about the voter, so the voter must not be stopped.
             let is_known = |voter: &Voter| self.cluster().applied().0 >= voter.id().0;
             if self.voter.as_ref().is_some_and(is_known) {
                 self.farewell = self.voter.take().map(Voter::into_removed);
@@ -35,10 +36,11 @@ impl Node {
 
     /// Returns whether this node may start the voter `id`.
     ///
-    /// A voter that had a seat may have lost its log, with its disk or because its library failed. It must not
-    /// return under the same id with an empty log, as its vote could undo entries that it helped to commit. It is
-    /// replaced, and then gets a new id. An incarnation that the log has not confirmed may run on an old disk, so
-    /// it does not become a voter either.
+    /// A voter that has already voted may have lost its log, with its disk or because the consensus
+    /// library failed. It must not return under the same id with an empty log, because its vote
+    /// could undo entries that it helped to commit. It is replaced, and then gets a new id. An
+    /// incarnation that the log has not confirmed may run on an old disk, so it does not become a
+    /// voter either.
     fn may_become_voter(&self, id: VoterId) -> bool {
         let cluster = self.replica.cluster();
         let voters = cluster.voters();
@@ -131,11 +133,13 @@ impl Node {
         }
     }
 
-    /// Tells a node that its voter was replaced while it was away. The other voters no longer send the log to it,
-    /// so it would call for elections forever.
+    /// Notifies a node that its voter was replaced while it was away, and returns whether that is
+    /// so. The other voters no longer send the log to that node, so it would call elections
+    /// forever.
     pub(super) fn dismiss_former_voter(&mut self, from: NodeId, voter: VoterId) -> bool {
         let cluster = self.cluster();
-        // A voter's id is the log index at which it was allotted. An older state knows nothing about the voter.
+        // A voter's id is the log index at which it was allotted. An older state knows nothing
+        // about the voter.
         let known = cluster.applied().0 >= voter.0 && cluster.voters().node(voter).is_none();
         let allotted = cluster.members().get(&from).is_none_or(|it| it.voter == Some(voter));
         let dismissed = known && !allotted;
@@ -145,7 +149,7 @@ impl Node {
         dismissed
     }
 
-    /// Stops the voter of this node if a fellow voter says that it was replaced.
+    /// Stops this node's voter if another voter says that it was replaced.
     pub(super) fn handle_dismissal(&mut self, now: Instant, from: NodeId, id: VoterId) {
         let Some(voter) = self.voter.as_ref().filter(|voter| voter.id() == id) else { return };
         let is_fellow = voter.membership().all().any(|(_, node)| node == from);

@@ -1,4 +1,4 @@
-//! Messages of other nodes, and the machine that each is for.
+//! Sends control messages, and dispatches each received message to the machine that handles it.
 
 use std::sync::Arc;
 
@@ -50,7 +50,8 @@ impl Node {
                 self.membership.handle(now, membership::Input::FrameReceived { node: from });
                 self.handle_message(now, from, message);
             }
-            // Other messages are ignored until the peer has shown its proof and is in this node's roster.
+            // Other messages are ignored until the peer has shown its proof and is in this node's
+            // roster.
             (Some(SessionTrust::Unproven | SessionTrust::Candidate(_)), _) => {}
         }
     }
@@ -64,7 +65,8 @@ impl Node {
                 self.gossip.handle(now, gossip::Input::Message { from, message });
             }
             Message::Swarm(message) => {
-                // All other messages are welcome: a witness gets no releases, but somebody may make one there.
+                // Only requests are filtered: a witness gets no releases, but a user may create one
+                // there.
                 let is_request = matches!(message, SwarmMessage::Request { .. });
                 if is_request && !self.may_have_object(from, message.object()) {
                     return;
@@ -72,7 +74,8 @@ impl Node {
                 self.swarm.handle(now, swarm::Input::Message { from, message });
             }
             Message::Voter(message) => {
-                // Former voters may be the only fellows that a replaced voter still knows, so they dismiss it, too.
+                // Former voters may be the only peers that a replaced voter still knows, so they
+                // dismiss it too.
                 let is_dismissed = self.dismiss_former_voter(from, message.from);
                 if let Some(response) =
                     self.farewell.as_mut().and_then(|it| it.respond(from, &message))
@@ -136,8 +139,8 @@ impl Node {
         })
     }
 
-    /// Returns whether a member may have the releases of a service. A server gets only those of the groups in which it may take
-    /// part, and a witness gets none.
+    /// Returns whether a member may have the releases of a service. A server gets only those of the
+    /// groups in which it may take part, and a witness gets none.
     pub fn may_have_service(&self, node: NodeId, service: Option<&ServiceName>) -> bool {
         let cluster = self.cluster();
         let Some(member) = cluster.members().get(&node) else { return true };
@@ -161,7 +164,8 @@ impl Node {
             return;
         }
         if let replica::LogMessage::PullPiece { hash, .. } = &message {
-            // The consensus has its own snapshot. Voters ask for it by the hash that the leader announced.
+            // The consensus has its own snapshot. Voters request it by the hash that the leader
+            // announced.
             let snapshot = self.voter.as_ref().and_then(consensus::Voter::snapshot);
             let snapshot = snapshot.filter(|(meta, _)| meta.hash == *hash);
             if let Some((meta, bytes)) = snapshot {

@@ -1,27 +1,33 @@
-//! Complete node: all machines of this crate, connected to each other.
+//! The complete node: all state machines, wired together.
 //!
-//! The daemon and the simulator both drive a [`Node`] and nothing else. A node decides nothing itself. It passes the
-//! outputs of one machine to the inputs of the others.
+//! The daemon and the simulator both drive a [`Node`] and nothing else. A node decides nothing
+//! itself. It passes the outputs of one machine to the inputs of the others.
 //!
 //! ```text
 //!  frames ─→ sessions ─→ gossip ─ headers ─→ agent ─→ store, services
-//!                │         └─ heads ─→ replica ─ fleet ─↗   │
+//!                │         └─ heads ─→ replica ─ state ─↗   │
 //!                ├─→ swarm ←────────── wants ───────────────┘
 //!                └─→ voter ─ committed ─→ replica      reports
 //!                      ↑── proposals ── coordinator ←──┘
 //! ```
 //!
-//! * [`event`]: inputs and outputs; `wiring`: outputs of one machine that are inputs of another
-//! * `start`: a new incarnation; `stored`: its state on disk; `admission`: how a node joins the mesh; `registration`:
-//!   what a member announces about itself; `whereabouts`: new addresses, and copies of this node
-//! * `connections` and [`sessions`]: open connections, and how far each is trusted; `messages`: what comes over them
-//! * `operations`: requests of people; [`requests`]: their repetition; `proposals`: commands on their way into the log;
-//!   `updates`: changes of the replicated state that the machines of this node must still be told
-//! * `levels`: what the other nodes understand, and the rise of the mesh's level
-//! * `external_commands`: orders that were signed outside the mesh; `portions`: chunks that travel before their release
-//! * `removals`: servers that are cut off at once; `takeover`: return after the majority of the voters was lost
-//! * `leadership`: the leader of the log; `local_voter`: the voter of this node; `voters`: which nodes are believed about
-//!   the log; `relay`: its way through a large mesh
+//! - [`event`] defines the inputs and outputs, and `wiring` routes them between the machines.
+//! - `start` creates a node, and `stored` loads its state from disk.
+//! - `admission` joins the mesh, `registration` announces the member's details, and `whereabouts`
+//!   handles address changes and cloned nodes.
+//! - `connections` and [`sessions`] track which peers are connected and trusted, and `messages`
+//!   dispatches what they send.
+//! - `operations` handles user requests, `proposals` submits commands to the log, and [`requests`]
+//!   retries them.
+//! - `outside_orders` handles commands that were signed outside the mesh.
+//! - `updates` passes changes of the cluster state to the machines.
+//! - `levels` tracks the protocol level of the peers, and raises the level of the mesh.
+//! - `portions` transfers chunks before their release is announced.
+//! - `removals` cuts off removed servers at once, and `takeover` recovers from the loss of most
+//!   voters.
+//! - `leadership` tracks the leader, `own_voter` runs this node's voter, and `voters` decides whose
+//!   log entries to trust.
+//! - `relay` spreads the log through a large mesh.
 
 mod addresses;
 mod admission;
@@ -92,16 +98,17 @@ use sessions::Sessions;
 use updates::PendingUpdates;
 use voters::VoterSearch;
 
-/// Maximum number of rounds in which outputs are passed between machines for one input. The rest waits for the next
-/// input. Normal operation stays far below this limit, which keeps an endless loop from blocking the node.
+/// Maximum number of rounds in which outputs are passed between machines for one input. The rest
+/// waits for the next input. Normal operation stays far below this limit, which keeps an endless
+/// loop from blocking the node.
 const ROUNDS_MAX: usize = 10_000;
 
-/// Machine that must be told when a batch is synced.
+/// Who must be notified when a batch of writes has been synced.
 #[derive(Clone, Copy, Debug)]
 enum BatchOwner {
     Agent(WriteToken),
     Voter(VoterId, WriteToken),
-    /// The daemon starts again.
+    /// The daemon restarts after the sync.
     Restart,
     Nobody,
 }
@@ -138,7 +145,8 @@ pub struct Node {
     pending_updates: PendingUpdates,
     application: JoinAttempt,
     removals: Removals,
-    /// Member from which this node takes log entries before a takeover, although it may not vote.
+    /// Member from which this node accepts log entries before a takeover, although that member may
+    /// not be a voter.
     entries_from: Option<NodeId>,
     /// Last takeover of the mesh by one server.
     takeover: Option<SignedTakeover>,
@@ -148,8 +156,8 @@ pub struct Node {
     incarnation: Incarnation,
     /// Writes that are added to the first batch of any machine. They hold the incarnation.
     first_writes: Vec<Write>,
-    /// Whether the incarnation is durable. Until then no message may name it: after a crash, the next start would
-    /// use the same incarnation again.
+    /// Whether the incarnation, the counter of this node's starts, is on disk. Until then no
+    /// message may contain it: after a crash, the next start would use the same incarnation again.
     is_incarnation_durable: bool,
     rng: Rng,
     outputs: VecDeque<Output>,
@@ -161,12 +169,12 @@ impl Node {
         self.replica.cluster()
     }
 
-    /// Returns the replicated state with the part of the log that this node keeps for its followers.
+    /// Returns the replicated state with the part of the log that this node keeps for its
+    /// followers.
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
-    /// Returns the id of this node.
     pub fn id(&self) -> NodeId {
         self.config.node
     }
@@ -176,10 +184,7 @@ impl Node {
         &self.config
     }
 
-    /// Checks that people may give orders about a group on this node.
-    ///
-    /// # Errors
-    /// The node has no key for that.
+    /// Checks that this node has a key with which admins may submit commands for `group`.
     pub fn check_operator_rights(&self, group: &GroupName) -> Result<(), CommandRejection> {
         let operator = self.config.operator.as_ref().map(Signer::credential);
         self.cluster().check_operator(self.wall_clock, operator, Some(group))
@@ -190,7 +195,6 @@ impl Node {
         self.leader
     }
 
-    /// Returns whether this node leads the log.
     pub fn is_leader(&self) -> bool {
         self.coordinator.is_some()
     }
@@ -200,7 +204,7 @@ impl Node {
         self.coordinator.as_ref()
     }
 
-    /// Returns the machine for this node's own services and releases.
+    /// Returns the machine for the local services and releases.
     pub fn agent(&self) -> &Agent {
         &self.agent
     }
@@ -210,7 +214,7 @@ impl Node {
         &self.swarm
     }
 
-    /// Returns the machine that knows which nodes are alive and which are silent.
+    /// Returns the machine that knows which nodes are reachable.
     pub fn membership(&self) -> &Membership {
         &self.membership
     }
@@ -220,7 +224,6 @@ impl Node {
         self.sessions.members()
     }
 
-    /// Returns the voter of this node, if it has one.
     pub fn voter(&self) -> Option<&Voter> {
         self.voter.as_ref()
     }

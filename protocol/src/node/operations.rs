@@ -1,4 +1,5 @@
-//! Requests of people, and their answers.
+//! Turns a user's [`Operation`] into a command for the log, and the command's result into a
+//! response.
 
 use crate::node::Node;
 use crate::node::event::{Operation, OperationError, OperationResponse, Output};
@@ -25,7 +26,8 @@ use baton_rollout::cluster::settings::SettingsCommand;
 use baton_rollout::cluster::settings::definition::{BuildLocation, DefineGroup, GroupDefinition};
 
 impl Node {
-    /// Returns the answer to an order that needs a higher level. A node that has just started without a saved state knows no level.
+    /// Returns the error for a command that needs a higher level. A node that has just started
+    /// without a saved state knows no level.
     fn level_error(&self, rejection: &CommandRejection) -> OperationError {
         match self.cluster().mesh() {
             Some(_) => OperationError::Refused(rejection.to_string()),
@@ -70,7 +72,7 @@ impl Node {
         }
     }
 
-    /// Returns what a request means for the rollout under way, if that has the same goal.
+    /// Returns how an operation relates to the active rollout, if both have the same goal.
     pub fn repetition(&self, operation: Operation) -> Option<RepeatAction> {
         self.cluster().repeat_action(&self.build_command(operation).ok()?)
     }
@@ -159,7 +161,8 @@ impl Node {
                 allow_downtime,
                 person,
             } => {
-                // The log checks the generation, so it also refuses the order after a rollout that this node does not know yet.
+                // The log checks the generation, so it also rejects the command after a rollout
+                // that this node does not know yet.
                 let expected = self.group_generation(&group)?;
                 let last = self.cluster().groups().get(&group).and_then(Group::last_rollout);
                 if after.is_some_and(|after| after != last.unwrap_or_default())
@@ -168,7 +171,8 @@ impl Node {
                     let text = format!("{group} has had another rollout meanwhile");
                     return Err(OperationError::Conflict(text));
                 }
-                // Below the sixth level, a rollback gets its consent from the order `LimitRollback` that follows.
+                // Below level 6, a rollback gets this permission from the `LimitRollback` command
+                // that follows.
                 let allow_downtime = allow_downtime
                     && (direction != RolloutDirection::Back
                         || self.cluster().level() >= Level::SIXTH);
@@ -340,8 +344,8 @@ impl Node {
         }
     }
 
-    /// Checks that this node may give the command, as far as it knows. The leader would ignore a command without rights, and the
-    /// person would wait in vain.
+    /// Checks, as far as this node knows, that it may submit the command. The leader would ignore
+    /// an unauthorized command, and the user would wait in vain.
     fn check_rights(
         &self,
         command: &ClusterCommand,
@@ -355,10 +359,7 @@ impl Node {
         self.cluster().check_author(self.wall_clock, self.config.node, operator, command)
     }
 
-    /// Checks that the key of this node may give a command.
-    ///
-    /// # Errors
-    /// The key lacks a right.
+    /// Checks that this node's key has the rights to submit a command.
     pub fn check_may_submit(&self, command: &ClusterCommand) -> Result<(), CommandRejection> {
         self.check_rights(command, None)
     }
@@ -371,7 +372,7 @@ impl Node {
         }
     }
 
-    /// Returns whether the mesh must first know the incarnation that a command names.
+    /// Returns whether the command must wait until the log has this node's current incarnation.
     fn must_wait(&self, command: &ClusterCommand) -> bool {
         let member = self.cluster().members().get(&self.config.node);
         let is_behind = member.is_some_and(|member| member.incarnation < self.incarnation);
@@ -396,7 +397,7 @@ impl Node {
     }
 }
 
-/// Returns the answer to a person's request, from its entry in the log.
+/// Derives the response to a user's request from its applied log entry.
 pub(super) fn response_for(applied: &AppliedEntry) -> Result<OperationResponse, OperationError> {
     let events = applied.outcome.as_ref().map_err(|rejection| match rejection {
         CommandRejection::Conflict { .. }

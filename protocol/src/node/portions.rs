@@ -1,6 +1,8 @@
-//! [Portions](baton_release::portion) on their way: the seed offers them one after the other, and the swarm carries them.
+//! Transfers [portions](baton_release::portion): runs of chunks that the seed sends while it is
+//! still reading a release. The seed offers them one at a time, and the swarm carries them.
 //!
-//! They only save time. A node that misses or refuses one gets the chunks with the release, so nothing here is repeated or stored.
+//! Portions only save time. A node that misses or rejects one gets its chunks with the release, so
+//! nothing here is retried or persisted.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,26 +18,28 @@ use baton_mesh::swarm::{self, Bitmap, ObjectId, ReleasePart, WantedObject};
 use baton_release::portion::{Portion, PortionCommand, PortionEvent, QUOTA_BYTES, SignedPortion};
 use baton_rollout::agent::releases::StoreCommand;
 
-/// Portions that a seed has offered and not sent yet. The offers thus follow the link, and not the disk.
+/// Maximum number of portions that a seed has offered but not sent yet. This paces the offers by
+/// the network, and not by the disk.
 const UNSENT_MAX: usize = 4;
 
-/// Latest portions of a service that stay in the swarm, so that receivers can pass them on.
+/// Number of recent portions per service that stay in the swarm, so that receivers can pass them
+/// on.
 const CARRIED_MAX: usize = 8;
 
-/// Time after the last portion of a service at which all of them are deleted, if no release has come.
+/// Time after the last portion of a service at which all of them are deleted, if no release has
+/// come.
 const PORTION_TTL: Duration = Duration::from_secs(300);
 
-/// Time for which a seed goes on with its last portions, while the receivers fetch the manifest.
+/// Time for which a seed keeps serving its last portions, while the receivers fetch the manifest.
 const LINGER_DURATION: Duration = Duration::from_secs(2);
 
-/// Portions of one service.
 #[derive(Debug)]
 struct ServicePortions {
     /// Portions of this node that are not offered yet.
     waiting: VecDeque<(SignedPortion, Portion)>,
     /// Portions in the swarm, the oldest first.
     carried: VecDeque<ObjectId>,
-    /// Share of the quota.
+    /// Bytes counted against the quota.
     bytes: u64,
     expires_at: Instant,
 }
@@ -50,7 +54,7 @@ impl Portions {
         self.0.iter().find(|(_, it)| it.carried.contains(&object)).map(|(service, _)| service)
     }
 
-    /// Counts a portion against the quota; `None` if that has no room.
+    /// Counts a portion against the quota; `None` if the quota would be exceeded.
     fn admit(&mut self, now: Instant, portion: &Portion) -> Option<&mut ServicePortions> {
         let taken: u64 = self.0.values().map(|it| it.bytes).sum();
         if taken + portion.cost() > QUOTA_BYTES && !mutant::active(Mutant::QuotaIgnored) {
@@ -69,7 +73,8 @@ impl Portions {
 }
 
 impl Node {
-    /// Takes the offer of a seed. A node with a limit takes only chunks that it has asked for, and could not keep the pace.
+    /// Handles a seed's offer. A node with a download limit ignores it: such a node accepts only
+    /// chunks that it has requested, and could not keep up.
     pub(super) fn handle_portion_offer(
         &mut self,
         now: Instant,
@@ -106,7 +111,8 @@ impl Node {
         }
     }
 
-    /// Offers the next portions, and drops those whose time is over. The wall clock's input each second is soon enough for that.
+    /// Offers the next portions, and drops the expired ones. No timer is needed, because the wall
+    /// clock input arrives every second.
     pub(super) fn wake_portions(&mut self, now: Instant) {
         if self.portions.0.is_empty() {
             return;
@@ -148,7 +154,8 @@ impl Node {
         self.swarm.handle(now, swarm::Input::Want(want));
     }
 
-    /// Passes on a command of the agent. A release takes the portions of its service when it is prepared.
+    /// Forwards a command of the agent to the store. When a release is prepared, it consumes the
+    /// portions of its service.
     pub(super) fn forward_store_command(&mut self, now: Instant, command: StoreCommand) {
         let prepared = match &command {
             StoreCommand::Prepare { release } => {

@@ -1,4 +1,5 @@
-//! Proposals: commands on their way into the log.
+//! Gets commands into the log: a node signs a command and sends it to the leader, which checks and
+//! appends it.
 
 use crate::node::Node;
 use crate::node::external_commands::ExternalOperator;
@@ -17,14 +18,15 @@ use baton_rollout::cluster::command::{CloseProof, ClusterCommand};
 use baton_rollout::cluster::signed_command::{LogCommand, SignedCommand};
 
 impl Node {
-    /// Proposes a command that this node gives on its own behalf. See [`Self::submit`].
+    /// Proposes a command on this node's own behalf. See [`Self::submit`].
     pub(super) fn propose(&mut self, now: Instant, command: ClusterCommand) {
         self.submit(now, INTERNAL_REQUEST, LogIndex::default(), command, None);
     }
 
-    /// Appends a command to the log if this node leads, else sends it to the leader. The command is dropped silently if
-    /// no leader is known, or if this incarnation is not on disk yet. Callers repeat it, with the same last log entry
-    /// `after`, so that the mesh sees that it is the same order.
+    /// Appends a command to the log if this node is the leader, and otherwise sends it to the
+    /// leader. The command is dropped silently if no leader is known, or if this incarnation is not
+    /// on disk yet. Callers retry with the same log index `after`, so that the mesh recognizes the
+    /// retry as the same command.
     pub(super) fn submit(
         &mut self,
         now: Instant,
@@ -60,8 +62,8 @@ impl Node {
         SignedCommand::sign(self.config.author(), request, after, command)
     }
 
-    /// Handles a command that another member asks the leader to propose. Commands that the sender may not give are refused
-    /// here, so that they do not fill the log.
+    /// Handles a command that another member asks the leader to propose. Unauthorized commands are
+    /// rejected here, so that they do not fill the log.
     pub(super) fn handle_proposal(&mut self, now: Instant, from: NodeId, signed: SignedCommand) {
         let (statement, operator) = match signed.verify() {
             Ok((statement, operator)) if statement.by == from => (statement, operator),
@@ -85,8 +87,8 @@ impl Node {
         }
     }
 
-    /// Appends a command of node `by` to the log, as the leader. Silence is no consent: a command that the evidence
-    /// does not allow is not proposed.
+    /// As the leader, checks a command of node `by` and appends it to the log. A missing health
+    /// report is no consent: a command is proposed only if the reports allow it.
     pub(super) fn propose_as_leader(
         &mut self,
         now: Instant,
@@ -151,7 +153,7 @@ impl Node {
         Ok(())
     }
 
-    /// Appends a command to the log, with the reason if the leader refuses it.
+    /// Appends a command to the log, with the reason if the leader rejects it.
     pub(super) fn append(
         &mut self,
         now: Instant,
@@ -165,7 +167,8 @@ impl Node {
         }
     }
 
-    /// Handles the leader's refusal to propose a person's request or a command of this node's agent.
+    /// Handles the case that the leader has not proposed a user's request or a command of this
+    /// node's agent.
     pub(super) fn handle_not_proposed(&mut self, now: Instant, request: u64, blocker: String) {
         if request == INTERNAL_REQUEST {
             self.agent.handle(now, agent::Input::ProposalRejected);

@@ -1,4 +1,5 @@
-//! Registration: what this node announces about itself until the log has it.
+//! Keeps the log's record of this node up to date: its incarnation, addresses, groups and
+//! balancers. The node repeats each announcement until the log has it.
 
 use core::time::Duration;
 
@@ -79,7 +80,7 @@ impl Node {
         self.report_boot(now);
     }
 
-    /// Reports a maintenance as successful whose work was the reboot that has happened.
+    /// Marks a reboot maintenance as successful once the machine has rebooted.
     fn report_boot(&mut self, now: Instant) {
         let node = self.config.node;
         let Some(reboot) = self.cluster().maintenance_of(node) else { return };
@@ -109,7 +110,8 @@ impl Node {
         }
     }
 
-    /// Reports the groups that the node is in, although its configuration no longer has them. Nothing supervises their services.
+    /// Reports the groups that the node is in, although its configuration no longer has them.
+    /// Nothing supervises their services.
     fn report_unconfigured(&mut self, now: Instant) {
         let groups = self.cluster().groups().iter();
         let is_unconfigured = |(name, group): &(&GroupName, &Group)| {
@@ -126,7 +128,8 @@ impl Node {
         }
     }
 
-    /// Proposes a command about this node's groups. If its token does not allow that, a person must act.
+    /// Proposes a command about this node's groups, unless its token does not allow the group. In
+    /// that case an admin must act.
     fn register(&mut self, now: Instant, command: ClusterCommand) {
         match self.cluster().check_author(self.wall_clock, self.config.node, None, &command) {
             Err(CommandRejection::GroupNotAllowed { .. }) => {}

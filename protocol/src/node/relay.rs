@@ -1,8 +1,10 @@
-//! Way of the log through a large mesh: from neighbor to neighbor, so that the leader need not send each entry to each node.
+//! Spreads the log through a large mesh from neighbor to neighbor, so that the leader need not send
+//! each entry to each node.
 //!
-//! The leader signs the new entries in batches, and sends them to its neighbors. Every other node pulls them from a neighbor whose
-//! digest shows a longer log. A batch counts only with the signature of a voter, so a node still believes only voters. A node
-//! that its neighbors do not supply asks a voter.
+//! The leader signs the new entries in batches, and sends them to its neighbors. Every other node
+//! pulls them from a neighbor whose digest shows a longer log. A batch is valid only with the
+//! signature of a voter, so a node still trusts only voters. If its neighbors do not supply the
+//! entries, a node pulls them from a voter.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -21,16 +23,16 @@ use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::trust::key::Signature;
 use baton_mesh::trust::key::{self, SecretKey, SignaturePurpose};
 
-/// Number of batches that are kept for the neighbors: those of several seconds.
+/// Number of batches that are cached for the neighbors, which covers several seconds.
 const BATCHES_MAX: usize = 16;
 
-/// Bytes of the batches in one answer. Any single batch is smaller.
+/// Maximum size of the batches in one response. Any single batch is smaller.
 const RESPONSE_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX * 3 / 4;
 
-/// Time after which another neighbor is asked.
+/// Time after which a request goes to another neighbor.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Time that the neighbors have to bring the entries of which a voter has told.
+/// Time that the neighbors have to deliver the entries that a voter has announced.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Committed entries with the signature of the leader.
@@ -38,7 +40,7 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct SignedBatch {
     /// Leader that has signed.
     pub by: NodeId,
-    /// Encoded mesh, index of the first entry, and entries.
+    /// Encoded mesh id, index of the first entry, and entries.
     #[serde(with = "codec::InnerFrame")]
     pub bytes: Vec<u8>,
     /// Signature of `bytes`.
@@ -57,7 +59,8 @@ impl SignedBatch {
         Self { by: NodeId(key.public()), bytes, signature }
     }
 
-    /// Returns the index of the first entry and the entries, if the signature is valid for this mesh.
+    /// Returns the index of the first entry and the entries, if the signature is valid for this
+    /// mesh.
     fn verify(&self, mesh: MeshId) -> Option<(LogIndex, Vec<CommittedEntry>)> {
         key::verify(&self.by.0, SignaturePurpose::Batch, &self.bytes, &self.signature).ok()?;
         let (signed_for, first, entries): (MeshId, _, _) = codec::decode(&self.bytes).ok()?;
@@ -70,9 +73,10 @@ impl SignedBatch {
 pub(super) struct Relay {
     /// Latest batches, each with the index of its last entry.
     batches: VecDeque<(LogIndex, SignedBatch)>,
-    /// Neighbor that was asked, and the time until which its answer is awaited.
+    /// Neighbor with an open request, and the deadline for its response.
     pending_request: Option<(NodeId, Instant)>,
-    /// Voter with a longer log, its last entry, and the time from which that voter is asked.
+    /// Voter with a longer log, its last index, and the time from which this node pulls from that
+    /// voter directly.
     fallback: Option<(NodeId, LogIndex, Instant)>,
 }
 
@@ -87,7 +91,7 @@ impl Relay {
         }
     }
 
-    /// Returns the batches with entries after an index, as many as fit into an answer.
+    /// Returns the batches with entries after an index, as many as fit into one response.
     pub(super) fn batches_after(&self, index: LogIndex) -> Vec<SignedBatch> {
         let mut bytes = 0;
         let newer = self.batches.iter().filter(|(last, _)| *last > index).map(|(_, batch)| batch);
@@ -100,7 +104,8 @@ impl Relay {
 }
 
 impl Node {
-    /// Sends new entries as the leader: to all followers in a small mesh, and to the neighbors in a large one.
+    /// Sends new entries as the leader: to all followers in a small mesh, and to the neighbors in a
+    /// large one.
     pub(super) fn spread_entries(&mut self, first: LogIndex, entries: Vec<CommittedEntry>) {
         let (receivers, message): (Vec<_>, _) = if self.swarm.is_large_mesh() {
             let batch = SignedBatch::sign(&self.config.key, self.config.mesh, first, &entries);
@@ -142,7 +147,7 @@ impl Node {
         }
     }
 
-    /// Asks a voter for entries that the neighbors have not brought in time.
+    /// Pulls from a voter the entries that the neighbors have not delivered in time.
     pub(super) fn wake_relay(&mut self, now: Instant) {
         let overdue = self.relay.fallback.take_if(|(.., from)| now >= *from);
         if let Some((voter, index, _)) = overdue.filter(|(voter, ..)| self.accepts_log_from(*voter))
@@ -156,7 +161,8 @@ impl Node {
         self.relay.pending_request.take_if(|(asked, _)| *asked == from);
         for batch in batches.into_iter().take(BATCHES_MAX) {
             let voter = batch.by;
-            // A voter that was cut off remains a voter until the log has replaced it. Another member could still deliver its batches.
+            // A voter that was cut off remains a voter until the log has replaced it. Another
+            // member could still deliver its batches.
             let is_trusted = self.accepts_log_from(voter) && !self.removals.contains(voter);
             let opened = is_trusted.then(|| batch.verify(self.config.mesh)).flatten();
             let next = self.cluster().applied().next();

@@ -1,4 +1,5 @@
-//! Removal of servers at once: each node applies the order on receipt, with or without a quorum. The leader records it in the log.
+//! Cuts off a removed server at once. Each node applies the signed removal command on receipt, with
+//! or without a quorum, and the leader records it in the log later.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,20 +19,22 @@ use baton_base::time::Instant;
 use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::cluster::signed_command::SignedCommand;
 
-/// Maximum number of orders that wait for the log. Further servers are removed by the log alone.
+/// Maximum number of removals that wait for the log. Any further server is removed through the log
+/// alone.
 const REMOVALS_MAX: usize = 64;
 
-/// Interval at which a leader puts the open orders into the log. A voter must be replaced first.
+/// Interval at which the leader proposes the pending removals. It may take several tries, because a
+/// voter must be replaced first.
 const RECORD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Orders to remove servers that the log does not have yet.
+/// Removals that the log does not have yet.
 #[derive(Debug, Default)]
 pub(super) struct Removals {
     commands: RemovalCommands,
     record_at: Instant,
 }
 
-/// Orders as they are on disk.
+/// The pending removal commands, as they are stored on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RemovalCommands(BTreeMap<NodeId, SignedCommand>);
 
@@ -49,7 +52,8 @@ impl Removals {
 }
 
 impl Node {
-    /// Cuts off a server by the order of a person on this node. The mesh must keep its majority of voters, if it has one.
+    /// Cuts off a server at the request of an admin on this node. The mesh must keep its majority
+    /// of voters, if it has one.
     pub(super) fn cut_off(
         &mut self,
         node: NodeId,
@@ -76,7 +80,7 @@ impl Node {
         Ok(())
     }
 
-    /// Handles an order to remove a server that another node has passed on.
+    /// Handles a removal command that another node has forwarded.
     pub(super) fn handle_removal(&mut self, from: NodeId, signed: SignedCommand) {
         match self.verify_removal(&signed) {
             Err(error) => self.hang_up(from, error),
@@ -87,7 +91,7 @@ impl Node {
         }
     }
 
-    /// Returns the member that an order removes, if its authors may give it.
+    /// Returns the member that a command removes, if its authors have the right to.
     fn verify_removal(&self, signed: &SignedCommand) -> Result<Option<NodeId>, String> {
         let (statement, operator) = signed.verify().map_err(|error| error.to_string())?;
         let ClusterCommand::Remove { node, .. } = statement.command else { return Ok(None) };
@@ -117,7 +121,7 @@ impl Node {
         }
     }
 
-    /// Passes the open orders on to a member that has connected.
+    /// Sends the pending removals to a member that has just connected.
     pub(super) fn send_removals(&mut self, to: NodeId) {
         let commands: Vec<_> = self.removals.commands.0.values().cloned().collect();
         for removal in commands {
@@ -125,8 +129,8 @@ impl Node {
         }
     }
 
-    /// Forgets the orders that the log has applied or refused, and those of revoked keys. As the leader, puts the others into
-    /// the log.
+    /// Forgets the removals that the log has applied or rejected, and those signed by revoked keys.
+    /// As the leader, proposes the rest.
     pub(super) fn settle_removals(&mut self, now: Instant) {
         if self.removals.commands.0.is_empty() {
             return;
@@ -157,14 +161,15 @@ impl Node {
         self.persist(BatchOwner::Nobody, vec![(DiskKey::Removals, Some(value.into()))]);
     }
 
-    /// Returns whether this node may cut off `node` before the log has removed it. A voter is replaced first, by the leader. Only if
-    /// the leader is to be removed, nobody waits for it.
+    /// Returns whether this node may cut off `node` before the log has removed it. A voter must
+    /// first be replaced by the leader, unless it is the leader itself.
     fn may_cut_off(&self, node: NodeId) -> bool {
         let is_left_to_leader = self.leader.is_some_and(|leader| leader != node);
         !(self.cluster().is_voter(node) && is_left_to_leader) && self.can_spare(node)
     }
 
-    /// Returns whether a majority of the voters is left if `node` is cut off, too. One key must not be able to stop the mesh.
+    /// Returns whether a majority of the voters is left if `node` is cut off, too. One key must not
+    /// be able to stop the mesh.
     fn can_spare(&self, node: NodeId) -> bool {
         let voters = &self.cluster().voters().voters;
         let is_left = |voter: &&NodeId| **voter != node && !self.removals.contains(**voter);
@@ -172,7 +177,8 @@ impl Node {
         !votes || voters.values().filter(is_left).count() > voters.len() / 2
     }
 
-    /// Returns a server that was cut off by order of one of the `lost` servers, and is not lost itself.
+    /// Returns a server that is not lost but was cut off by a command of a `lost` server, and the
+    /// author of that command.
     pub(super) fn cut_off_by(&self, lost: &BTreeSet<NodeId>) -> Option<(NodeId, NodeId)> {
         let commands = self.removals.commands.0.iter();
         let authors =
@@ -180,7 +186,8 @@ impl Node {
         authors.into_iter().find(|(node, author)| lost.contains(author) && !lost.contains(node))
     }
 
-    /// Returns whether this node is connected to a majority of the voters, itself included, if `lost` is gone.
+    /// Returns whether this node is connected to a majority of the voters, itself included, if
+    /// `lost` is gone.
     fn has_majority_without(&self, lost: Option<NodeId>) -> bool {
         let voters = &self.cluster().voters().voters;
         let is_here = |node: &&NodeId| {

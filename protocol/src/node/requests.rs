@@ -1,6 +1,7 @@
-//! Requests of this node to the log that are not answered yet.
+//! This node's requests to the log that have no result yet.
 //!
-//! A request is repeated under the same number until it is answered: the leader may change and messages may be lost.
+//! A request is retried under the same number until it has a result, because the leader may change
+//! and messages may be lost.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -10,40 +11,39 @@ use baton_base::id::{LogIndex, NodeId, RequestId};
 use baton_base::time::Instant;
 use baton_rollout::cluster::command::ClusterCommand;
 
-/// Interval at which a request is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1000);
 
-/// Time after which a person is told that there is no quorum. Longer than an election takes.
+/// Time after which a request fails with "no quorum". Longer than an election takes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum number of open requests.
 const REQUESTS_MAX: usize = 256;
 
-/// Maximum number of open orders from outside the mesh, so that they leave room for those of this server.
+/// Maximum number of pending commands from outside the mesh, so that they leave room for local
+/// ones.
 const EXTERNAL_REQUESTS_MAX: usize = 16;
 
-/// Request number of commands that a node sends on its own behalf. The node sees their results in the log.
+/// Request number of commands that a node sends on its own behalf. The node sees their results in
+/// the log.
 pub const INTERNAL_REQUEST: u64 = 0;
 
-/// Receiver of the answer.
+/// Who gets the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requester {
-    /// Person who uses this node.
+    /// User of this node.
     User(RequestId),
     /// Connected node that wants to be admitted.
     Candidate(NodeId),
 }
 
-/// Request that is not answered yet.
 #[derive(Clone, Debug)]
 pub struct PendingRequest {
-    /// Receiver of the answer.
     pub requester: Requester,
-    /// Requested change.
     pub command: ClusterCommand,
     /// Last log entry that this node had applied when the request was made.
     pub after: LogIndex,
-    /// Operator outside the mesh who has signed the command; `None` if this node's own operator signs it.
+    /// Operator outside the mesh who has signed the command; `None` if this node's own operator
+    /// signs it.
     pub external_operator: Option<ExternalOperator>,
     /// Reason that the leader gave when it last refused to propose the command.
     pub blocker: Option<String>,
@@ -66,7 +66,6 @@ impl PendingRequest {
     }
 }
 
-/// Requests that are not answered yet.
 #[derive(Debug, Default)]
 pub struct PendingRequests {
     pending: BTreeMap<u64, PendingRequest>,
@@ -74,7 +73,8 @@ pub struct PendingRequests {
 }
 
 impl PendingRequests {
-    /// Creates an empty set. Its numbers start above `first`, which is above those of earlier incarnations.
+    /// Creates an empty set. Its numbers start above `first`, which is above those of earlier
+    /// incarnations.
     pub fn new(first: u64) -> Self {
         Self { pending: BTreeMap::new(), last: first }
     }
@@ -94,7 +94,8 @@ impl PendingRequests {
         })
     }
 
-    /// Adds an order from outside the mesh, under the number that its operator has signed. Returns whether there was room.
+    /// Adds a command from outside the mesh, under the number that its operator has signed. Returns
+    /// whether there was room.
     pub fn add_external(
         &mut self,
         now: Instant,
@@ -129,7 +130,7 @@ impl PendingRequests {
         self.pending.values().any(|it| it.requester == Requester::Candidate(node))
     }
 
-    /// Removes and returns a request whose answer is in the log.
+    /// Removes and returns a request whose result is in the log.
     pub fn complete(&mut self, number: u64) -> Option<PendingRequest> {
         self.pending.remove(&number)
     }
@@ -160,7 +161,7 @@ impl PendingRequests {
         expired.into_iter().filter_map(|number| self.pending.remove(&number)).collect()
     }
 
-    /// Returns the time of the next repetition or timeout.
+    /// Returns the time of the next retry or timeout.
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.pending.values().map(|it| it.retry_at.min(it.deadline)).min()
     }

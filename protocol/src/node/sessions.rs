@@ -1,4 +1,4 @@
-//! Connections of a node, and how far each is trusted.
+//! The open connections of a node, and how far each peer is trusted.
 //!
 //! A peer that cannot prove its membership gets no data and no information.
 
@@ -11,7 +11,8 @@ use baton_mesh::trust::chain;
 use baton_mesh::trust::token::KnownVoters;
 use baton_rollout::cluster::ClusterState;
 
-/// Maximum number of connections. All members connect to the leader. Further connections are closed.
+/// Maximum number of connections. All members connect to the leader. Further connections are
+/// closed.
 const SESSIONS_MAX: usize = NODES_MAX;
 
 /// Trust in a connection.
@@ -25,7 +26,6 @@ pub enum SessionTrust {
     Member,
 }
 
-/// Open connections.
 #[derive(Debug, Default)]
 pub struct Sessions {
     open: BTreeMap<NodeId, SessionTrust>,
@@ -34,13 +34,10 @@ pub struct Sessions {
 /// Reason for closing a connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
-    /// Proof of membership that is not valid.
     #[error("its proof of membership is not valid: {0}")]
     Proof(String),
-    /// Node that was removed from the mesh.
     #[error("it was removed from the mesh")]
     Removed,
-    /// Connection above the limit.
     #[error("too many connections")]
     Full,
 }
@@ -58,7 +55,6 @@ impl Sessions {
         Ok(())
     }
 
-    /// Records the end of a connection.
     pub fn close(&mut self, node: NodeId) {
         self.open.remove(&node);
     }
@@ -78,8 +74,8 @@ impl Sessions {
         self.open.iter().filter(|(_, it)| **it == SessionTrust::Member).map(|(node, _)| *node)
     }
 
-    /// Checks the proof of a peer. The peer is a member if it is in the roster, or if a newer token names it
-    /// (`vouched`).
+    /// Checks the proof of a peer. The peer is a member if it is in the roster, or if a join token
+    /// that is newer than the roster lists it (`vouched`).
     ///
     /// # Errors
     /// The proof is not valid, or the peer was removed.
@@ -91,7 +87,8 @@ impl Sessions {
         node: NodeId,
         certificate: &NodeCertificate,
     ) -> Result<SessionTrust, SessionError> {
-        // The log admitted the member with exactly this certificate, so its signatures need no second check.
+        // The log admitted the member with exactly this certificate, so its signatures need no
+        // second check.
         let admitted =
             cluster.members().get(&node).is_some_and(|it| it.certificate == *certificate);
         if !admitted {
@@ -111,8 +108,9 @@ impl Sessions {
         Ok(trust)
     }
 
-    /// Updates all connections to the roster. Returns the peers that became members, and those that are no longer
-    /// members. Peers that a newer token names stay members while the roster is older than the token.
+    /// Updates all connections to the roster. Returns the peers that became members, and those that
+    /// are no longer members. Peers that a newer token names stay members while the roster is older
+    /// than the token.
     pub fn apply_roster(
         &mut self,
         me: NodeId,

@@ -1,4 +1,5 @@
-//! Settings of the groups on this node: what its services start with, and the keys that it passes on to new servers.
+//! The settings with which this node's services start, and the sharing of the groups' encryption
+//! keys with new servers.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -24,16 +25,17 @@ use baton_rollout::cluster::settings::{
 };
 use baton_rollout::domain::Domain;
 
-/// Time between the turns of two servers to pass a key on. Usually the first one does, and the others have nothing left to do.
+/// Delay between two servers in the order in which they share a key. Usually the first server does
+/// it, and the others have nothing left to do.
 const SHARE_STAGGER_DELAY: Duration = Duration::from_secs(1);
 
-/// Turn of the last servers, and of the holder of the recovery key.
+/// Last position in that order. All remaining servers have it, and so does the holder of the
+/// recovery key.
 const SHARE_POSITION_MAX: u32 = 5;
 
-/// Revision of a group's settings, in plain text.
+/// Decrypted revision of a group's settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DecryptedRevision {
-    /// Id of the revision.
     pub id: RevisionId,
     /// Values of the `${name}` placeholders.
     pub vars: BTreeMap<String, String>,
@@ -46,15 +48,17 @@ pub struct DecryptedRevision {
 pub struct ProcessSettings {
     /// Revision in force.
     pub current: Arc<DecryptedRevision>,
-    /// Release that gets another revision, and that revision.
+    /// Release that is being tried with a different revision, and that revision.
     pub on_trial: Option<(ReleaseId, Arc<DecryptedRevision>)>,
-    /// Whether containers get volumes that baton names. A server that goes back to a daemon below the fifth level would not mount them.
+    /// Whether containers get volumes that baton names. A server that is downgraded below level 5
+    /// would not mount them.
     pub keeps_volumes: bool,
-    /// Hosts of each balancer whose headers the service may believe.
+    /// Hosts of each balancer whose headers the service may trust.
     pub proxies: Vec<Vec<String>>,
     /// Main domain of the group.
     pub domain: Option<Domain>,
-    /// Paths that stay closed with earlier releases; `None` before the log is known, and in a mesh that can have no site.
+    /// Paths that stay blocked even when an earlier release runs; `None` before the log is known,
+    /// and in a mesh whose level supports no sites.
     pub closed_later: Option<InheritedClosedPaths>,
 }
 
@@ -68,7 +72,7 @@ impl ProcessSettings {
     }
 }
 
-/// Facts from which an offer is made. They are compared without opening any secret.
+/// The inputs of an [`ProcessSettings`]. They can be compared without decrypting any secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct SettingsFingerprint {
     revisions: DesiredSettings,
@@ -82,9 +86,9 @@ struct SettingsFingerprint {
 /// State of this node's work on settings.
 #[derive(Debug, Default)]
 pub(super) struct LocalSettings {
-    /// Source of the last offer for each group.
+    /// Fingerprint of the settings that were last sent to the runtime, for each group.
     sent: BTreeMap<GroupName, SettingsFingerprint>,
-    /// Time since which a server of each group lacks a key.
+    /// For each group, since when one of its servers has been missing a key.
     key_missing_since: BTreeMap<GroupName, Instant>,
 }
 
@@ -131,7 +135,8 @@ impl Node {
         self.cluster().level() >= Level::FIFTH
     }
 
-    /// Tells the runtime of changed offers. This comes before the agent can start anything with them.
+    /// Sends changed settings to the runtime. This must happen before the agent can start anything
+    /// with them.
     pub(super) fn send_changed_settings(&mut self) {
         for name in Vec::from_iter(self.config.groups.keys().cloned()) {
             let is_open = self
@@ -159,10 +164,8 @@ impl Node {
         [&self.config.key].into_iter().chain(&self.config.recovery).collect()
     }
 
-    /// Checks that the key of this node may change the variables of a group.
-    ///
-    /// # Errors
-    /// The reason, with the key that would be needed.
+    /// Checks that this node's key may change the variables of a group. The error names the key
+    /// that would be needed.
     pub fn check_may_change_variables(&self, group: &GroupName) -> Result<(), CommandRejection> {
         self.cluster().check_releaser(
             self.wall_clock,
@@ -171,10 +174,8 @@ impl Node {
         )
     }
 
-    /// Checks that the key of this node may store a group's own lines.
-    ///
-    /// # Errors
-    /// The reason, with the key that would be needed.
+    /// Checks that this node's key has all rights, which it needs to store a group's config
+    /// snippets. The error names the key that would be needed.
     pub fn check_all_rights(&self) -> Result<(), CommandRejection> {
         self.cluster().check_all_rights(
             self.wall_clock,
@@ -182,7 +183,7 @@ impl Node {
         )
     }
 
-    /// Returns the own lines of a group; `None` if this node cannot read them.
+    /// Returns the config snippets of a group; `None` if this node cannot decrypt them.
     pub fn snippets(&self, group: &GroupName) -> Option<ConfigSnippets> {
         self.cluster().open_snippets(group, &self.decryption_keys())
     }
@@ -192,12 +193,14 @@ impl Node {
         self.cluster().build_variables(group, &self.decryption_keys())
     }
 
-    /// Returns the variables that the next release of a group gets; `None` unless this node runs the group, and can read all.
+    /// Returns the variables that the next release of a group gets; `None` unless this node runs
+    /// the group, and can read all.
     pub fn service_variables(&self, group: &GroupName) -> Option<BTreeMap<String, Secret>> {
         self.cluster().service_variables(group, self.config.node, &self.decryption_keys())
     }
 
-    /// Returns the variables of a build for another server; `None` unless it is the group's builder.
+    /// Returns the variables of a build for another server; `None` unless it is the group's
+    /// builder.
     pub fn variables_for_builder(
         &self,
         group: &GroupName,
@@ -206,18 +209,20 @@ impl Node {
         self.cluster().variables_for_builder(group, requester, &self.decryption_keys())
     }
 
-    /// Begins the comparison of earlier builds with one for `group`, by the values that this node can read.
+    /// Begins the comparison of earlier builds with one for `group`, by the values that this node
+    /// can read.
     pub fn compare_builds(&self, group: &GroupName) -> BuildComparison<'_> {
         self.cluster().compare_builds(group, self.decryption_keys())
     }
 
-    /// Returns an edit without what would change nothing, as far as this node can read the present values.
+    /// Removes from an edit whatever would change nothing, as far as this node can read the current
+    /// values.
     pub fn without_unchanged(&self, mut edit: SettingsEdit) -> SettingsEdit {
         self.cluster().drop_unchanged(&mut edit, &self.decryption_keys());
         edit
     }
 
-    /// Passes keys on to the servers that lack them, when the turn of this node has come.
+    /// Shares keys with the servers that are missing them, after this node's stagger delay.
     pub(super) fn share_keys(&mut self, now: Instant) {
         let before = core::mem::take(&mut self.settings.key_missing_since);
         let (cluster, me) = (self.replica.cluster(), self.config.node);

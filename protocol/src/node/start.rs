@@ -1,4 +1,7 @@
-//! Start of a node, which begins a new incarnation.
+//! Creates a [`Node`], either as the founder of a new mesh or from the state on its disk.
+//!
+//! Each start begins a new *incarnation*: a number that grows with every start, by which the mesh
+//! tells a node's current process from earlier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,29 +48,29 @@ use baton_rollout::cluster::command::{ClusterCommand, JoinCandidate};
 use baton_rollout::cluster::group::Ports;
 use baton_rollout::cluster::signed_command::{CommandAuthor, LogCommand};
 
-/// Id of the first voter. No `AllotVoter` entry can have this index, as `Found` is entry 2 at the earliest.
+/// Id of the first voter. No `AllotVoter` entry can have this index, as `Found` is entry 2 at the
+/// earliest.
 const FIRST_VOTER: VoterId = VoterId(1);
 
-/// Configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// Public key of the node.
     pub node: NodeId,
-    /// Secret key of the node.
     pub key: SecretKey,
-    /// Operator for whom the node signs the orders of people, if it may give any.
+    /// Operator key with which the node signs users' commands, if it may submit any.
     pub operator: Option<Signer>,
-    /// Root key of the mesh, if the node has it. With it, a group's secrets outlive all of its servers.
+    /// Root key of the mesh, if the node has it. With it, a group's secrets outlive all of its
+    /// servers.
     pub recovery: Option<SecretKey>,
-    /// Mesh that the node belongs to.
     pub mesh: MeshId,
     /// Proof of membership.
     pub certificate: NodeCertificate,
-    /// Present boot of the machine.
+    /// Id of the machine's current boot.
     pub boot: BootId,
-    /// Highest level that the node understands. Only the simulator has nodes below [`Level::HIGHEST`].
+    /// Highest level that the node understands. Only the simulator has nodes below
+    /// [`Level::HIGHEST`].
     pub level: Level,
-    /// Time at which the node got the program that it runs.
+    /// When the running binary was installed.
     pub upgraded_at: UnixTime,
     /// Requested name.
     pub name: NodeName,
@@ -75,7 +78,8 @@ pub struct NodeConfig {
     pub zone: Option<ZoneName>,
     /// Addresses for other nodes.
     pub addresses: Vec<NodeAddress>,
-    /// Voters that the token names. While the node's own state is older than the token, it believes only these.
+    /// Voters listed in the join token. While the node's state is older than the token, it trusts
+    /// only these.
     pub voters: KnownVoters,
     /// Addresses at which the mesh may be found, from the token and the configuration.
     pub bootstrap: Vec<NodeAddress>,
@@ -85,20 +89,20 @@ pub struct NodeConfig {
     pub watches: Vec<GroupName>,
     /// Gates that the node can measure.
     pub gates: BTreeSet<GateName>,
-    /// Groups whose services the node takes out of use and puts back by hooks.
+    /// Groups whose services the node takes out of rotation and puts back with hooks.
     pub hooks: BTreeSet<GroupName>,
     /// Some paths of each group's `persist`, by which a plan can name what belongs to one server.
     pub persist: BTreeMap<GroupName, Vec<String>>,
-    /// Slots of each group whose port stands in `node.toml`.
+    /// For each group, which slots have their port set in `node.toml`.
     pub fixed_ports: BTreeMap<GroupName, [bool; 2]>,
     /// Seed of the node's random generator. It must never be used twice.
     pub seed: u64,
     /// Number of log entries between two snapshots, which are also kept for followers. Usually
     /// [`LOG_TAIL_ENTRIES`].
     pub log_tail: usize,
-    /// Interval at which neighbors are told of new chunks.
+    /// Interval at which neighbors are notified of new chunks.
     pub pace: swarm::AnnounceTiming,
-    /// Limits of the rate of chunks.
+    /// Rate limits for chunk transfers.
     pub bandwidth: swarm::Bandwidth,
 }
 
@@ -108,7 +112,7 @@ impl NodeConfig {
         CommandAuthor { mesh: self.mesh, key: &self.key, operator: self.operator.as_ref() }
     }
 
-    /// Believes the voter of the last takeover, unless the voters from the token are newer.
+    /// Trusts the voter of the last takeover, unless the voters from the token are newer.
     fn apply_takeover(&mut self, takeover: Option<&SignedTakeover>) {
         let takeover = takeover.and_then(|signed| signed.verify(self.mesh).ok());
         if let Some(takeover) = takeover.filter(|takeover| takeover.at > self.voters.as_of) {
@@ -138,13 +142,14 @@ impl Node {
         node.wall_clock = wall_clock;
         let command = Some(node.founding_command(name));
         node.voter = Some(Voter::bootstrap(settings, FIRST_VOTER, node.config.node, now, command)?);
-        // The incarnation must reach the disk in the same batch as the voter. A disk with only one of them would
-        // neither be empty, to found the mesh again, nor complete, to continue.
+        // The incarnation must reach the disk in the same batch as the voter. A disk with only one
+        // of them would neither be empty, to found the mesh again, nor complete, to continue.
         node.collect_voter(now);
         Ok(node)
     }
 
-    /// Creates the first node of a mesh whose log begins with an `inherited` state. Its disk has only journals and addresses.
+    /// Creates the first node of a mesh whose log begins with an `inherited` state. Its disk has
+    /// only journals and addresses.
     ///
     /// # Errors
     /// The disk has a value that this version cannot read.
@@ -194,8 +199,8 @@ impl Node {
         })
     }
 
-    /// Starts a node like [`Node::start`], but with the given replicated state instead of the one on disk. The
-    /// nodes of a simulator share this state within one process.
+    /// Starts a node like [`Node::start`], but with the given replicated state instead of the one
+    /// on disk. The nodes of a simulator share this state within one process.
     ///
     /// # Errors
     /// The disk has a value that this version cannot read.
@@ -283,7 +288,8 @@ impl Node {
             failed_voter: None,
             farewell: None,
             coordinator: None,
-            // Above every number of earlier incarnations, so that no old answer is taken for a new one.
+            // Above every number of earlier incarnations, so that an old response is never mistaken
+            // for a new one.
             requests: PendingRequests::new(incarnation.without_random_part().0),
             leader: None,
             leader_term: Term(0),

@@ -1,4 +1,4 @@
-//! State that a node finds on its disk when it starts.
+//! Loads the state that a node finds on its disk when it starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,12 +18,7 @@ use baton_rollout::cluster::ClusterState;
 pub enum StartError {
     /// Value that this version cannot read.
     #[error("the state on disk cannot be read ({key:?}): {error}")]
-    Value {
-        /// Key of the value.
-        key: DiskKey,
-        /// Error of the decoder.
-        error: DecodeError,
-    },
+    Value { key: DiskKey, error: DecodeError },
     /// Log from which the consensus cannot continue.
     #[error("the log on disk cannot be used: {0}")]
     Log(#[from] RestoreError),

@@ -1,4 +1,5 @@
-//! Takeover: this node, or another one, goes on as the only voter after the majority of the voters was lost.
+//! Recovery from the loss of most voters. In a *takeover*, which the root key signs, one node
+//! continues as the only voter, and all other nodes follow it.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +19,13 @@ use baton_mesh::trust::token::KnownVoters;
 use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::cluster::signed_command::LogCommand;
 
-/// Returns the voters that all servers with an older state believe.
+/// Returns the voters that all servers with an older state trust after a takeover.
 pub(super) fn voters_after(takeover: &Takeover) -> KnownVoters {
     KnownVoters { as_of: takeover.at, nodes: vec![takeover.voter] }
 }
 
 impl Node {
-    /// Goes on as the only voter, by order of a person.
+    /// Continues as the only voter, at an admin's request.
     pub(super) fn take_over(
         &mut self,
         now: Instant,
@@ -64,7 +65,7 @@ impl Node {
         Ok(())
     }
 
-    /// Creates the only voter of the mesh, whose log goes on from the state that this node has.
+    /// Creates the only voter of the mesh, whose log continues from the state that this node has.
     fn create_sole_voter(
         &mut self,
         now: Instant,
@@ -72,7 +73,8 @@ impl Node {
         command: LogCommand,
     ) -> Result<Voter, String> {
         let settings = VoterConfig::with_tail(self.rng.next_u64(), self.config.log_tail);
-        // In one batch, a crash leaves either the old log or the new one.
+        // Everything is written in one batch, so that a crash leaves either the old log or the new
+        // one.
         let mut writes = self.log_deletion_writes();
         writes.push((DiskKey::Takeover, Some(codec::encode(signed).into())));
         let start = TakeoverStart {
@@ -126,8 +128,8 @@ impl Node {
         }
     }
 
-    /// Fetches later log entries from the member that has the most, so that none is lost. Until they are here, the takeover is
-    /// refused.
+    /// Fetches later log entries from the member that has the most, so that none is lost. The
+    /// takeover is rejected until they have arrived.
     fn catch_up(&mut self, now: Instant, takeover: &Takeover) -> Result<(), OperationError> {
         let ahead = self.most_advanced_member(&takeover.lost);
         self.entries_from = ahead.map(|(node, _)| node);
@@ -147,13 +149,14 @@ impl Node {
         newest.filter(|(_, index)| *index > self.cluster().applied())
     }
 
-    /// Follows a takeover by another node. Its state replaces that of this node, even if this node knows later entries.
+    /// Follows a takeover by another node. Its state replaces that of this node, even if this node
+    /// knows later entries.
     pub(super) fn handle_takeover(&mut self, now: Instant, from: NodeId, signed: SignedTakeover) {
         let takeover = match signed.verify(self.config.mesh) {
             Ok(takeover) => takeover,
             Err(error) => return self.hang_up(from, error.to_string()),
         };
-        // If this node took over and then lost its disk, a person must run the takeover again.
+        // If this node took over and then lost its disk, an admin must run the takeover again.
         let is_own = takeover.voter == self.config.node;
         if takeover.at <= self.log_floor() || is_own {
             if is_own && self.takeover.is_none() {
@@ -175,15 +178,15 @@ impl Node {
         self.takeover = Some(signed);
     }
 
-    /// Believes only the voter of a takeover until this node has its state.
+    /// Trusts only the voter of a takeover, until this node has that voter's state.
     fn trust_takeover(&mut self, now: Instant, takeover: &Takeover) {
         self.config.voters = voters_after(takeover);
         self.leader_term = Term(0);
         self.set_leader(now, None);
     }
 
-    /// Returns the log index above which the next takeover must begin. Of several takeovers, the one with the highest index
-    /// counts.
+    /// Returns the log index above which the next takeover must begin. Of several takeovers, the
+    /// one with the highest index counts.
     pub fn log_floor(&self) -> LogIndex {
         let signed = self.takeover.as_ref();
         let last = signed.and_then(|signed| signed.verify(self.config.mesh).ok());
@@ -191,7 +194,7 @@ impl Node {
         self.cluster().applied().max(self.config.voters.as_of).max(last)
     }
 
-    /// Tells all members of the last takeover.
+    /// Sends the last takeover to all members.
     pub(super) fn broadcast_takeover(&mut self) {
         let members: Vec<_> = self.sessions.members().collect();
         for member in members {
@@ -199,10 +202,11 @@ impl Node {
         }
     }
 
-    /// Tells a member of the last takeover, as it may have been away at that time.
+    /// Sends the last takeover to a member, which may have been away when it happened.
     pub(super) fn send_takeover(&mut self, to: NodeId) {
         let Some(signed) = self.takeover.clone() else { return };
-        // Until the own log is on disk, a crash would leave a mesh that believes nobody.
+        // This node announces its own takeover only once the new log is on disk. A crash before
+        // that would leave a mesh that trusts nobody.
         let is_own = self.config.voters.nodes == [self.config.node];
         if !is_own || self.cluster().voters().has_vote(self.config.node) && self.leader.is_some() {
             self.send(to, &Message::Takeover(signed));

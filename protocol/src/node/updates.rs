@@ -1,4 +1,5 @@
-//! Changes of the replicated state that the machines of this node have not been told yet.
+//! Reacts to applied log entries: responds to requests, and passes changes of the cluster state to
+//! this node's machines.
 
 use crate::node::Node;
 use crate::node::event::{NodeDiagnostic, Output};
@@ -17,7 +18,8 @@ use baton_rollout::cluster::event::ClusterEvent;
 use baton_rollout::cluster::group::Group;
 use baton_rollout::coordinator;
 
-/// Machines that must be told. In a large mesh, most entries are about permits of other nodes.
+/// Which machines must be notified. Most entries in a large mesh are about permits of other nodes,
+/// and concern few machines.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PendingUpdates {
     /// Whether anything has changed, for the leader's coordinator.
@@ -59,7 +61,8 @@ impl PendingUpdates {
 impl Node {
     /// Handles an entry that was applied on this node.
     pub(super) fn handle_applied(&mut self, now: Instant, applied: &AppliedEntry) {
-        // Gates are measured once the last permit of a stage is closed. The weight of a canary depends on their number.
+        // Gates are measured once the last permit of a stage is closed. The weight of a canary
+        // depends on their number.
         let has_canaries = self.cluster().groups().values().any(|it| it.canary_stage().is_some());
         let follows_all_permits =
             has_canaries || !self.config.gates.is_empty() || self.agent.awaits_first_permit();

@@ -1,8 +1,10 @@
-//! Trust in statements about the log and its leader: a node believes only the voters.
+//! Decides whose statements about the log and the leader a node trusts: only those of the voters.
 //!
-//! * A voter takes the log and the leader from the consensus alone.
-//! * Every other node follows the log, and takes entries, snapshots and the name of the leader only from voters.
-//! * A node without any state, or with one so old that all voters in it are gone, knows the voters from a token.
+//! - A voter gets the log and the leader from the consensus alone.
+//! - Every other node follows the log, and accepts entries, snapshots and the name of the leader
+//!   only from voters.
+//! - A node without any state, or with a state so old that all its voters are gone, knows the
+//!   voters from a token.
 
 use core::time::Duration;
 
@@ -16,7 +18,7 @@ use baton_mesh::membership;
 /// Time that a node waits for a connection to one voter before it tries the next one.
 const VOTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Search of a node that is connected to no voter.
+/// Progress of the search for a voter, while this node is connected to none.
 #[derive(Debug, Default)]
 pub(super) struct VoterSearch {
     voter: Option<NodeId>,
@@ -24,9 +26,9 @@ pub(super) struct VoterSearch {
 }
 
 impl Node {
-    /// Returns whether this node votes, so that it knows the log and the leader from the consensus. A learner
-    /// follows the log like any other node, as nobody tells it when it is dropped. So does a voter that was away
-    /// for so long that a person gave it a new token.
+    /// Returns whether this node votes, and so knows the log and the leader from the consensus. A
+    /// learner follows the log like any other node, because nobody notifies it when it is dropped.
+    /// So does a voter that was away for so long that an admin gave it a new token.
     pub(super) fn is_voting(&self) -> bool {
         let votes = |voter: &Voter| voter.membership().has_vote(self.config.node);
         let outdated = self.config.voters.are_newer_than(self.cluster().applied());
@@ -41,13 +43,13 @@ impl Node {
         }
     }
 
-    /// Returns whether this node follows the log through `node`.
+    /// Returns whether this node accepts log entries from `node`.
     pub(super) fn accepts_log_from(&self, node: NodeId) -> bool {
         !self.is_voting() && self.is_voter(node)
     }
 
-    /// Tries to connect to one voter after the other until one answers. In a large mesh a node has few neighbors,
-    /// and maybe no voter among them.
+    /// Tries to connect to one voter after the other until one responds. In a large mesh a node has
+    /// few neighbors, and maybe no voter among them.
     pub(super) fn search_voter(&mut self, now: Instant) {
         let found = self.sessions.members().any(|node| self.is_voter(node));
         if self.is_voting() || self.leader.is_some() || found || now < self.voter_search.next_at {

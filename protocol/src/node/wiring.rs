@@ -1,4 +1,4 @@
-//! Wiring: passes the outputs of each machine to the inputs of the others, or to the driver.
+//! Routes the outputs of each state machine to the inputs of the others, or to the driver.
 
 use crate::node::event::{NodeDiagnostic, Output};
 use crate::node::requests::INTERNAL_REQUEST;
@@ -90,7 +90,8 @@ impl Node {
         any
     }
 
-    /// Keeps and spreads a release only if a publisher of the mesh has signed it, and every member can read it.
+    /// Keeps and spreads a release only if a publisher of the mesh has signed it, and every member
+    /// can read it.
     fn handle_header(&mut self, now: Instant, header: SignedHeader) {
         let release = header.id();
         let known = self.cluster().credentials();
@@ -171,7 +172,7 @@ impl Node {
                 self.handle_role_change(now, VoterRole::Follower { leader: None });
                 self.outputs.push_back(Output::Diagnostic(NodeDiagnostic::VoterFailed { reason }));
             }
-            // The node sees the outcome in the log, or asks again.
+            // The node sees the outcome in the log, or retries.
             Out::Rejected { .. } | Out::ChangeRejected(_) => {}
         }
     }
@@ -234,7 +235,8 @@ impl Node {
                 agent::Output::Measure(gate) => self.outputs.push_back(Output::Measure(gate)),
                 agent::Output::Store(command) => self.forward_store_command(now, command),
                 agent::Output::Want(want) => {
-                    // An earlier request for the object may be based on another state, so it is dropped first.
+                    // An earlier request for the object may be based on another state, so it is
+                    // dropped first.
                     self.swarm.handle(now, swarm::Input::Forget { object: want.object });
                     self.swarm.handle(now, swarm::Input::Want(want));
                 }

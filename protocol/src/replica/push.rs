@@ -1,5 +1,5 @@
-//! Pushes new log entries from the leader to its followers. In a large mesh, only the affected nodes get them
-//! at once; the others get them in batches.
+//! Pushes new log entries from the leader to its followers. In a large mesh, only the affected
+//! nodes get them at once; the others get them in batches.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -13,8 +13,8 @@ use baton_mesh::membership::FULL_MESH_MAX;
 use baton_rollout::cluster::AppliedEntry;
 use baton_rollout::cluster::event::ClusterEvent;
 
-/// Batching delay in a large mesh for entries that change only permits. Each batch costs every node a request to a neighbor and the
-/// check of a signature.
+/// Batching delay in a large mesh for entries that change only permits. Each batch costs every node
+/// a request to a neighbor and the check of a signature.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// Entries that the leader has applied and not yet sent to all followers.
@@ -66,7 +66,8 @@ impl PushQueue {
     pub(super) fn take(&mut self, now: Instant, applied: LogIndex) -> Vec<Output> {
         let affected = core::mem::take(&mut self.affected);
         if self.due.is_none_or(|due| now < due) {
-            // Send all pending entries, not just the new ones: such a node may lack the earlier ones too.
+            // Send all pending entries, not just the new ones, because an affected node may be
+            // missing the earlier ones too.
             let messages = affected.into_iter().flat_map(|node| {
                 let frames = frames(&self.entries, applied);
                 frames.map(move |(first, entries)| {
@@ -122,7 +123,8 @@ mod tests {
         ClusterEvent::PermitChanged(id, NodeId([node; 32]))
     }
 
-    /// Returns the receiver (`None`: everybody), the first entry and the number of entries of each message.
+    /// Returns the receiver (`None`: everybody), the first entry and the number of entries of each
+    /// message.
     fn sent(push: &mut PushQueue, now: Instant, applied: u64) -> Vec<(Option<u8>, u64, usize)> {
         let summarize = |output| match output {
             Output::SendIfFollower(node, LogMessage::Entries { first, entries }) => {

@@ -1,8 +1,8 @@
 //! Measures how long files take from a seed to all receivers, with baton and with other tools:
 //! `cargo bench -p baton-tests --bench distribution`, as root. The results are only printed.
 //!
-//! The clock starts when the files lie on the seed, so it includes cutting and hashing. Daemons run already. Each copy is
-//! compared with the files afterwards.
+//! The clock starts when the files are on the seed, so the time includes chunking and hashing. The
+//! daemons are already running. Each copy is compared with the source afterwards.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

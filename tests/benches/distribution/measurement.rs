@@ -1,4 +1,4 @@
-//! Single run of a work, watched from outside the tool.
+//! Runs one workload once with one tool, and measures it from outside the tool.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,13 +11,12 @@ use crate::testbed::Testbed;
 use crate::tools::{TransferTool, start_daemon};
 use crate::workload::{Workload, WorkloadScenario};
 
-/// Time after which a run is given up.
 const RUN_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// Pause between two looks at the receivers.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Result of one run. Times are in seconds. Copies are bytes on the link, with all headers, over those that a receiver lacked.
+/// Result of one run. Times are in seconds. Traffic is in "copies": the bytes on the link,
+/// including headers, divided by the bytes that one receiver needed.
 pub struct TransferMeasurement {
     pub seeding: f64,
     /// Time of the last receiver.
@@ -32,7 +31,7 @@ pub struct TransferMeasurement {
     pub surplus_copies: f64,
     /// Copies between the two zones, in both directions.
     pub cross_zone_copies: f64,
-    /// Most resident memory that the first receiver has had.
+    /// Peak resident memory of the first receiver.
     pub memory_mib: f64,
 }
 
@@ -77,7 +76,8 @@ pub fn measure(
     measured
 }
 
-/// Returns the time of the seeding, and the times at which the receivers were complete, the earliest first.
+/// Returns the time of the seeding, and the times at which the receivers were complete, the
+/// earliest first.
 fn distribute(site: &mut Testbed, tool: TransferTool) -> (Duration, Vec<Duration>) {
     let begun = Instant::now();
     tool.send(site);
@@ -95,7 +95,7 @@ fn distribute(site: &mut Testbed, tool: TransferTool) -> (Duration, Vec<Duration
     (seeding, arrivals)
 }
 
-/// Causes the fault of the work, if its moment has come. Returns whether nothing is left to do.
+/// Injects the workload's fault if it is due. Returns `false` while the fault is still pending.
 fn inject_fault(site: &mut Testbed, elapsed: Duration) -> bool {
     let workload = site.work;
     let is_half_way =

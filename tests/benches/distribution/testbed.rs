@@ -1,4 +1,4 @@
-//! Hosts of one run, with their directories.
+//! The hosts of one benchmark run: their network and their directories. Host 0 is the seed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,7 +16,6 @@ pub const FILES: &str = "files";
 pub struct Testbed {
     pub work: Workload,
     pub network: ShapedNetwork,
-    /// Number of times that the files were sent.
     pub send_count: usize,
     root: TempDir,
 }

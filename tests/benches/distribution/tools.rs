@@ -1,4 +1,4 @@
-//! Tools that bring files from host 0 to all other hosts.
+//! The tools under comparison. Each one copies the files from host 0 to all other hosts.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ pub enum TransferTool {
     Aria2,
     /// A connection to each receiver, without encryption.
     Rsync,
-    /// The same through ssh, with its default cipher.
+    /// Like `Rsync`, but through ssh with its default cipher.
     RsyncOverSsh,
 }
 
@@ -38,7 +38,7 @@ impl fmt::Display for TransferTool {
 }
 
 impl TransferTool {
-    /// Returns whether all programs of the tool are there. Reports a skip otherwise.
+    /// Returns whether all binaries of the tool are installed. Reports a skip otherwise.
     pub fn is_installed(self) -> bool {
         let programs: &[&str] = match self {
             Self::Baton => &[],
@@ -49,7 +49,8 @@ impl TransferTool {
         programs.iter().all(|program| find_installed(program).is_some())
     }
 
-    /// Starts the programs that would run before a release, and waits until they are ready.
+    /// Starts the daemons that would already be running before a release, and waits until they are
+    /// ready.
     pub fn prepare(self, site: &mut Testbed) {
         match self {
             Self::Baton => form_mesh(site),
@@ -138,7 +139,8 @@ pub fn start_daemon(site: &mut Testbed, host: usize) {
     site.launch(host, command);
 }
 
-/// Starts a tracker that names all hosts to everybody. Its answer is a plain file (BEP 23).
+/// Starts a BitTorrent tracker that lists all hosts as peers. Its response is a static file (BEP
+/// 23).
 fn start_tracker(site: &mut Testbed) {
     let peer =
         |host| [&ShapedNetwork::address(host).octets()[..], &PEER_PORT.to_be_bytes()].concat();
@@ -184,7 +186,8 @@ fn start_rsync(site: &mut Testbed, host: usize) {
     site.retry_until_success(0, "rsync", &format!("{}::", ShapedNetwork::address(host)));
 }
 
-/// Starts an ssh server on each receiver, which takes only a key of this run. No file of root's own is read for a login.
+/// Starts an ssh server on each receiver that accepts only a key generated for this run. A login
+/// reads none of root's files.
 fn start_ssh(site: &mut Testbed) {
     run(site.command(0, "ssh-keygen", "-q -t ed25519 -f key -N").arg("")).assert_code(0);
     let (key, public) = (site.path("key"), site.path("key.pub"));

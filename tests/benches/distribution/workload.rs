@@ -1,4 +1,4 @@
-//! Works that are measured: their content, their links, and what goes wrong.
+//! The workloads of the benchmark: their files, their links, and the fault that is injected.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -20,7 +20,7 @@ pub struct Workload {
     pub other_tools: &'static [TransferTool],
 }
 
-/// Circumstance of a work. The hosts that it hits are the last ones.
+/// Special condition of a workload. A fault on receivers affects the last ones.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum WorkloadScenario {
     Plain,
@@ -78,10 +78,10 @@ pub const WORKLOADS: [Workload; 16] = [
     Workload { name: HUGE, file_kib: 20 << 20, ..ONE_RECEIVER },
 ];
 
-/// Work that runs only when it is named, because it needs 60 GiB.
+/// Workload that runs only on request, because it needs 60 GiB.
 pub const HUGE: &str = "huge";
 
-/// An update replaces one file in so many.
+/// An update replaces one file out of this many.
 const REPLACED_FILE_STEP: usize = 20;
 
 impl Workload {
@@ -89,7 +89,7 @@ impl Workload {
         Self { seed_up: Some(speed), speed: Some(speed), ..self }
     }
 
-    /// Returns the bytes that each receiver lacks.
+    /// Returns the number of bytes that each receiver must fetch.
     pub fn bytes(&self) -> u64 {
         self.files * self.file_kib * 1024 / self.new_file_step() as u64
     }
@@ -128,8 +128,8 @@ impl Workload {
         (0..=self.receivers).map(link).collect()
     }
 
-    /// Returns the seconds that no protocol can beat. The seed sends one copy, each receiver takes one, and all links
-    /// together carry all copies.
+    /// Returns the theoretical minimum time in seconds. The seed must send one copy, each receiver
+    /// must download one, and all links together must carry all copies.
     pub fn lower_bound(&self) -> Option<f64> {
         let (seed, each, copies) = (self.seed_up?, self.speed?, self.receivers as f64);
         let fastest = seed.min(each).min((seed + copies * each) / copies);

@@ -1,7 +1,9 @@
-//! Deployment of one changed line from a laptop to two servers behind HAProxy, with the `baton.toml` that `baton new` proposes.
+//! Times the deployment of one changed line from a laptop to two servers behind HAProxy, with the
+//! `baton.toml` that `baton new` proposes.
 //!
-//! The other way copies the sources to one server by rsync, and runs the same commands there over ssh, always in the same directory.
-//! It skips the installation while its inputs are unchanged. Django has one PostgreSQL, beside the balancer.
+//! The baseline copies the sources to one server with rsync and runs the same commands there over
+//! ssh, always in the same directory. It skips the installation of dependencies while its inputs
+//! are unchanged. Django uses one PostgreSQL server, on the balancer's host.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -17,17 +19,18 @@ use crate::median;
 use crate::servers::{self, get};
 use crate::steps::{STATISTICS, STATISTICS_PORT, drained_servers};
 
-/// Project that its framework's own generator makes.
+/// Sample project, created by its framework's generator.
 struct Project {
     name: &'static str,
-    /// Script for this machine, which makes `project`, and fetches its dependencies into `packages`.
+    /// Script that runs on this machine. It creates `project` and downloads the dependencies into
+    /// `packages`.
     fetch: &'static str,
     runtime: &'static str,
-    /// Options for its group.
+    /// Options for `baton group create`.
     group: &'static str,
     /// File whose text `edition-0` the front page shows.
     page: &'static str,
-    /// Task of its releases.
+    /// Command that runs once for each release, such as a migration.
     task: &'static str,
 }
 
@@ -62,10 +65,11 @@ const PROJECTS: [Project; 2] = [
     },
 ];
 
-/// Variables with which a build finds the dependencies, as the servers of a lab reach no index.
+/// Variables that make a build use the downloaded dependencies, because the servers of a lab cannot
+/// reach a package index.
 const OFFLINE: &str = "PIP_NO_INDEX=1 PIP_FIND_LINKS=/srv/packages NPM_CONFIG_OFFLINE=true NPM_CONFIG_AUDIT=false NEXT_TELEMETRY_DISABLED=1";
 
-/// Beginnings of the lines that end the steps before the rollout.
+/// Prefixes of the output lines that mark the end of each step before the rollout.
 const STEP_MARKERS: [&str; 4] = ["uploaded", "compile-begins", "compile-ends", "release "];
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -107,7 +111,7 @@ pub fn compare(options: &DailyOptions, runs: u32, alone: bool) {
 }
 
 impl Project {
-    /// Brings the first edition into service.
+    /// Deploys the first edition.
     fn prepare(&self, lab: &Lab) {
         let (laptop, web1, lb1) = (lab.set_up_laptop(&debian_package()), &lab["web1"], &lab["lb1"]);
         let script = format!("set -e; {}; cd ..", self.fetch);
@@ -151,7 +155,8 @@ impl Project {
         moments
     }
 
-    /// Gives the login on `web1` the runtime and the commands of the build. Returns the line that uses them.
+    /// Installs the runtime and the build script for the user on `web1`. Returns the command line
+    /// that deploys with them.
     fn prepare_rsync(&self, lab: &Lab) -> String {
         let file = service::parse(&lab[LAPTOP].run_as_user("cat baton.toml").stdout).unwrap();
         let BuildRecipe::Command { install: Some(install), command, .. } =
@@ -174,7 +179,7 @@ impl Project {
             .to_owned()
     }
 
-    /// Prints the medians, and returns that of the time until the first drain.
+    /// Prints the medians, and returns the median time until the first drain.
     fn print(&self, tool: &str, runs: impl Iterator<Item = Timestamps>) -> f64 {
         let runs =
             Vec::from_iter(runs.map(|[uploaded, begun, compiled, packed, drained, done]| {
@@ -196,7 +201,8 @@ impl Project {
     }
 }
 
-/// Types a line. If no server `drains` meanwhile, its end counts as that moment.
+/// Runs a command line on the laptop and times its steps. If `drains` never returns true, the end
+/// of the command counts as the first drain.
 fn run_timed(laptop: &LabServer, line: &str, drains: impl Fn() -> bool) -> Timestamps {
     let begun = Instant::now();
     let now = || begun.elapsed().as_secs_f64();

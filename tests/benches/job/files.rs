@@ -1,4 +1,5 @@
-//! Update of a site with many files of 4 KiB, of which 100 have changed, until another server shows it at its `directory`.
+//! Times the update of a site with many files of 4 KiB, 100 of which have changed. The update is
+//! complete when a second server has it in its `directory`.
 
 use baton_tests::lab::Lab;
 
@@ -8,7 +9,6 @@ use crate::servers::{self, time_seconds};
 const FILE_BYTES: u32 = 4096;
 const CHANGED: u32 = 100;
 
-/// Time limit for one deployment, in seconds.
 const DEPLOY_TIMEOUT_SECS: u32 = 900;
 
 #[derive(clap::Args)]
@@ -35,7 +35,7 @@ enum Tool {
 struct Measurement {
     in_service: f64,
     done: f64,
-    /// Whether the command has said that the rollout was blocked or paused.
+    /// Whether the command reported that the rollout was blocked or paused.
     was_delayed: bool,
 }
 

@@ -1,11 +1,12 @@
-//! Time and memory for a usual amount of work, and for ten times as much. Each run has two new servers, of which one gets the releases.
+//! Compares time and memory for a typical workload and for one ten times as large. Each run uses
+//! two new servers, one of which receives the releases.
 
 use clap::ValueEnum;
 
 use crate::median;
 use crate::servers::{self, time_seconds};
 
-/// Multiple of the usual amount that is compared with it.
+/// Size of the large workload relative to the typical one.
 const FACTOR: u32 = 10;
 
 #[derive(clap::Args)]
@@ -27,7 +28,6 @@ enum Dimension {
     History,
 }
 
-/// Work of one run.
 struct Workload {
     /// Number and size of the files.
     files: (u32, u32),
@@ -35,7 +35,7 @@ struct Workload {
     deployments: u32,
 }
 
-/// Seconds of all deployments, and the most memory that the seed and the receiver have had, in MiB.
+/// Seconds for all deployments, then the peak memory of the seed and of the receiver in MiB.
 type Measurement = [f64; 3];
 
 impl Dimension {

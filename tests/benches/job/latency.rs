@@ -1,4 +1,5 @@
-//! Latency of a service while its server receives a release of 256 MiB, over a link without a limit.
+//! Latency of a service while its server receives a release of 256 MiB, over a link without a
+//! limit.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -9,7 +10,6 @@ use crate::{median, quantile};
 /// Number and size of the files. All of them are new in each release.
 const FILES: (u32, u32) = (4096, 64 << 10);
 
-/// Interval at which requests are due.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(4);
 
 /// Time for which the idle server is measured.
@@ -46,8 +46,8 @@ pub fn measure(runs: u32) {
     );
 }
 
-/// Returns the milliseconds within which 99 % of the requests are answered during some work. Each counts from the time
-/// at which it was due, so that a stall weighs as much as it would for independent users.
+/// Returns the 99th percentile of the latency during `work`, in milliseconds. Each request is timed
+/// from when it was due, so that a stall weighs as much as it would for independent users.
 fn p99_during(service: SocketAddr, work: impl FnOnce() + Send) -> f64 {
     std::thread::scope(|scope| {
         let (work, mut times, mut due) = (scope.spawn(work), Vec::new(), Instant::now());

@@ -1,5 +1,6 @@
-//! Measures what a person waits for after `baton deploy`, on booted servers and beside other tools:
-//! `cargo bench -p baton-tests --bench job -- WORK`, as root. The results are only printed.
+//! Measures how long a user waits for `baton deploy`, on booted servers and in comparison with
+//! other tools: `cargo bench -p baton-tests --bench job -- WORK`, as root. The results are only
+//! printed.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -54,7 +55,6 @@ fn main() {
     }
 }
 
-/// Returns the figure below which this share of them lies.
 fn quantile(figures: impl IntoIterator<Item = f64>, share: f64) -> f64 {
     let mut figures = Vec::from_iter(figures);
     figures.sort_by(f64::total_cmp);

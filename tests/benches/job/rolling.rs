@@ -1,4 +1,5 @@
-//! Rolling deployment to ten servers behind HAProxy and under load, two at a time. 2 MiB of the release's 64 MiB have changed.
+//! Times a rolling deployment to ten servers behind HAProxy and under load, two at a time. 2 MiB of
+//! the release's 64 MiB have changed.
 
 use std::process::Command;
 
@@ -87,7 +88,7 @@ pub fn compare(options: &RollingOptions, runs: u32, alone: bool) {
 }
 
 impl Tool {
-    /// Brings the first version into service.
+    /// Deploys the first version.
     fn prepare(self, lab: &Lab, options: &RollingOptions) {
         let (first, balancer) = (&lab["web1"], &lab["lb1"]);
         let webs = Vec::from_iter(lab.servers().iter().filter(|it| it.name != balancer.name));
@@ -138,7 +139,8 @@ fn prepare_ansible(lab: &Lab, webs: &[&LabServer]) {
     balancer.output("cat backend >>/etc/haproxy/haproxy.cfg && systemctl start haproxy");
 }
 
-/// Returns the seconds that the service needs to start, without any tool. Its requests end at once, so its drain takes no time.
+/// Returns the seconds that the service needs to start, without any tool. Its requests end at once,
+/// so its drain takes no time.
 fn bare_start_seconds() -> f64 {
     let port = free_port();
     let mut child = Command::new(testd_binary()).arg(port.to_string()).spawn().unwrap();

@@ -31,10 +31,9 @@ for number in range(0, count, step):
         file.write(os.urandom(size))
 "#;
 
-/// Time limit for each step of a request.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Starts servers that have the program of the service.
+/// Starts a lab, and installs `testd` on each server.
 pub fn start(names: &[&str]) -> Lab {
     let lab = Lab::try_start(LabImage::Benchmarks, names.iter().copied()).unwrap();
     lab.servers()
@@ -59,20 +58,21 @@ pub fn form_mesh(lab: &Lab, members: &[&LabServer], settings: &str, policy: &str
     lab["web1"].output(&format!("baton group set web {policy}"));
 }
 
-/// Prepares a version in `/root/build`. The first one has `count` new files of `bytes` each, and later ones `changed` of them.
+/// Prepares a version in `/root/build`. Version 0 writes `count` files of `bytes` each. Later
+/// versions rewrite `changed` of them.
 pub fn build(lab: &Lab, version: u32, (count, bytes): (u32, u32), changed: u32) {
     let step = if version == 0 { 1 } else { count / changed };
     lab["web1"].output(&format!("python3 write-files {count} {bytes} {step}"));
     lab["web1"].put_file("/root/build/VERSION", format!("v{version}\n"));
 }
 
-/// Returns the most resident memory that the daemon of a server has had.
+/// Returns the peak resident memory of a server's daemon.
 pub fn peak_mib(server: &LabServer) -> f64 {
     let peak = "awk '/VmHWM/ { print $2 / 1024 }' /proc/$(systemctl show -P MainPID baton)/status";
     server.output(peak).trim().parse().unwrap()
 }
 
-/// Returns the body of an answer with status 200.
+/// Returns the response body. Any status but 200 is an error.
 pub fn get(to: SocketAddr, path: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&to, IO_TIMEOUT)?;
     stream.set_read_timeout(Some(IO_TIMEOUT))?;
@@ -85,7 +85,6 @@ pub fn get(to: SocketAddr, path: &str) -> io::Result<String> {
     }
 }
 
-/// Returns the seconds that some work takes.
 pub fn time_seconds(work: impl FnOnce()) -> f64 {
     let begun = Instant::now();
     work();

@@ -1,4 +1,5 @@
-//! Steps of a rolling deployment, as HAProxy's statistics and the servers' answers show them. Nothing here asks the tool that deploys.
+//! Times the steps of a rolling deployment from HAProxy's statistics and the servers' responses,
+//! without querying the tool that deploys.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,10 +14,9 @@ use crate::servers::{PORT, get};
 pub const STATISTICS: &str = "listen statistics\n bind :8404\n stats enable\n stats uri /\n";
 pub const STATISTICS_PORT: u16 = 8404;
 
-/// Pause between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Moments of a deployment, in seconds since its command.
+/// Events of a deployment, in seconds since its command started.
 pub struct DeployTimeline {
     /// Times at which HAProxy stopped sending to a server, the earliest first.
     drained: Vec<f64>,
@@ -58,12 +58,13 @@ impl DeployTimeline {
         self.drained[0]
     }
 
-    /// Returns the usual time from a server's leaving to its answer with the new version.
+    /// Returns the median time from a server's drain to its first response with the new version.
     pub fn restart(&self) -> f64 {
         median(self.drained.iter().zip(&self.ready).map(|(left, ready)| ready - left))
     }
 
-    /// Returns the mean time from a server's leaving to that of its successor under the `cap`. The first server goes alone.
+    /// Returns the mean time from one server's drain to the drain of the server that takes its
+    /// place under the `cap`. The first server is left out, because it is updated alone.
     pub fn step(&self, cap: usize) -> f64 {
         let pairs = self.drained.iter().zip(&self.drained[cap..]).skip(1);
         let steps = Vec::from_iter(pairs.map(|(left, next)| next - left));

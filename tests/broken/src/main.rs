@@ -1,7 +1,10 @@
-//! `baton` with faults for the tests. `BATON_MUTANT` names a deliberate mistake, which the tests must detect.
-//! `BATON_FAILPOINT` names a failpoint at which the program freezes once, as by SIGSTOP. The test then kills it or
-//! another process, or lets it continue. This is a separate crate, as its features would otherwise apply to the
-//! shipped program.
+//! Build of `baton` with injectable faults, for tests.
+//!
+//! `BATON_MUTANT` names a deliberate bug that the tests must detect. `BATON_FAILPOINT` names a
+//! point in the code at which the process stops itself once with SIGSTOP. The test then kills it or
+//! another process, or resumes it.
+//!
+//! This is a separate crate because its features would otherwise be enabled in the shipped binary.
 
 use std::fmt::Debug;
 use std::process::ExitCode;
@@ -11,7 +14,8 @@ use baton_base::failpoint::{Failpoint, arm};
 use baton_base::mutant::{Mutant, set_everywhere};
 use nix::sys::signal::{Signal, raise};
 
-/// Mistakes that show from outside: in the services' ports, the requests to them, or the traffic between nodes.
+/// Bugs that are visible from outside: in the services' ports, the requests to them, or the traffic
+/// between nodes.
 const MUTANTS: [Mutant; 6] = [
     Mutant::ServesWrongBytes,
     Mutant::CapIgnored,
@@ -29,7 +33,7 @@ fn main() -> ExitCode {
         (Ok(mutant), Ok(failpoint)) => {
             mutant.into_iter().for_each(set_everywhere);
             match failpoint {
-                // Only the reading thread stands still, as on a slow disk.
+                // Block only the reading thread, as a slow disk would.
                 Some(at @ Failpoint::AllRead) => {
                     arm(at, || std::thread::sleep(std::time::Duration::MAX))
                 }
@@ -45,15 +49,17 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns the member of `all` that the environment names, if any.
+/// Returns the element of `all` that the environment variable names, or `None` if the variable is
+/// not set.
 fn variant_from_env<T: Copy + Debug>(variable: &str, all: &[T]) -> Result<Option<T>, String> {
     let Ok(name) = std::env::var(variable) else { return Ok(None) };
     let found = all.iter().find(|it| format!("{it:?}") == name);
     found.copied().map(Some).ok_or_else(|| format!("{variable}: nothing is called {name}"))
 }
 
-/// Stops the process by a signal to this very thread. A signal to the process goes to the main thread first, and
-/// this thread would pass its failpoint before the main thread wakes up (signal(7)).
+/// Stops the process by a signal to this very thread. A signal to the process goes to the main
+/// thread first, and this thread would pass its failpoint before the main thread wakes up
+/// (signal(7)).
 fn freeze() {
     static FROZEN: Once = Once::new();
     FROZEN.call_once(|| {

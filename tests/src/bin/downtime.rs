@@ -1,8 +1,10 @@
-//! `downtime FILE`: prints the most ports down at once, from a prober's log alone. It counts in its own way, by
-//! intervals, and knows nothing of the project whose services were probed.
+//! `downtime FILE` reads a prober's log and prints the maximum number of ports that were down at
+//! once. It cross-checks the prober, so it uses a different algorithm (intervals) and no code of
+//! baton.
 //!
-//! Each line of the log has a time in microseconds, a port, and `up` or `down`. The program prints how often and
-//! how long each port was down, and last `most down at once: N`. A log that it cannot read is an error.
+//! Each line of the log has a time in microseconds, a port, and `up` or `down`. The output says how
+//! often and how long each port was down, and ends with `most down at once: N`. A malformed log is
+//! an error.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

@@ -1,5 +1,6 @@
-//! `cargo run --release --bin flood`: floods the mesh ports of three nodes on this machine, and restarts one of
-//! them. Fails if a member is disconnected, comes back late, or needs too much memory.
+//! `cargo run --release --bin flood`: floods the mesh ports of three nodes on this machine, and
+//! restarts one of them. Fails if a member is disconnected, comes back late, or needs too much
+//! memory.
 
 use std::time::Duration;
 

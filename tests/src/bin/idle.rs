@@ -1,6 +1,9 @@
-//! `cargo run --release --bin idle`: measures the resident memory of the daemons of an idle mesh, and their
-//! processor time over a minute. Exits with 0 only if each needs at most 22 MiB and 0.5 % of a core, the leader 0.8 %.
-//! Most of the memory is the program itself, so the result depends on the profile. The package has `dist`.
+//! `cargo run --release --bin idle` measures the resident memory of the daemons of an idle mesh,
+//! and their CPU time over a minute. It exits with 0 only if each daemon needs at most 22 MiB and
+//! 0.5 % of a core (0.8 % for the leader).
+//!
+//! Most of the memory is the binary itself, so the result depends on the Cargo profile. The package
+//! is built with `dist`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

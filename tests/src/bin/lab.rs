@@ -1,4 +1,5 @@
-//! `cargo run --bin lab -- up web1 web2 lb1`: starts servers to try baton on by hand. See docs/testing.md.
+//! `cargo run --bin lab -- up web1 web2 lb1` starts Debian containers for trying baton by hand. See
+//! docs/testing.md.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

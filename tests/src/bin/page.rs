@@ -1,8 +1,10 @@
-//! `cargo run --release --bin page`: measures the processor time of a daemon that serves its web page, in a mesh of 500 real
-//! daemons whose services keep changing between ready and not ready. Exits with 0 only if that is below 10 % of a core.
+//! `cargo run --release --bin page` measures the CPU time of a daemon that serves its web page, in
+//! a mesh of 500 real daemons whose services keep changing between ready and not ready. It exits
+//! with 0 only if the daemon needs less than 10 % of a core.
 //!
-//! Two cores cannot carry 500 daemons. So some members are stopped after they have joined, and only the first seven can be reached,
-//! which spares the others most connections. The limit applies to the measured time, scaled up to all members.
+//! Two cores cannot run 500 daemons. Some members are therefore stopped after they have joined.
+//! Only the first seven members are reachable, which saves the others most connections. The
+//! measured time is scaled up to all members before it is compared with the limit.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -48,7 +50,8 @@ fn main() -> ExitCode {
         mesh.add_keys(at, &format!("web_listen = '127.0.0.1:{port}'\nweb_sign_in = false"))
     });
     mesh.deploy_with_mode("v1", "calm");
-    // Later daemons inherit this priority. As their equals, the voters would miss heartbeats at each batch, and elect without end.
+    // Daemons started later inherit this low priority. At equal priority, the voters would miss
+    // heartbeats during each batch and hold elections endlessly.
     rustix::process::setpriority_process(None, NICENESS).unwrap();
     while mesh.nodes.len() < ports.len() + nodes - running {
         let before = mesh.nodes.len();
@@ -124,7 +127,8 @@ fn core_share(pid: u32, work: impl FnOnce()) -> f64 {
     (cpu_time(pid).unwrap() - before).as_secs_f64() / begun.elapsed().as_secs_f64()
 }
 
-/// Reads the updates of the group's page, which is the largest. Returns how often a row of its table of servers has changed.
+/// Reads the updates of the group's page, which is the largest. Returns how often a row of its
+/// table of servers has changed.
 fn count_row_changes(port: u16, duration: Duration) -> u64 {
     let (until, mut before, mut changed) = (Instant::now() + duration, Vec::new(), 0);
     for line in

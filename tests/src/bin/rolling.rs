@@ -1,5 +1,5 @@
-//! `cargo run --release --bin rolling`: rollouts of a mesh behind HAProxy, under load. Exits with 0 only if no
-//! request failed, the cap held, and each switch of blue-green was in time.
+//! `cargo run --release --bin rolling` runs rollouts on a mesh behind HAProxy, under load. It exits
+//! with 0 only if no request failed, the cap held, and each blue-green switch finished in time.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -11,7 +11,7 @@ use baton_tests::load_test::LoadTest;
 use baton_tests::mesh::MeshOptions;
 use clap::Parser;
 
-/// Time limit for a switch of blue-green, in either direction.
+/// Time limit for a blue-green switch, in either direction.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Run rollouts behind HAProxy, under load.

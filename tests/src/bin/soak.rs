@@ -1,5 +1,5 @@
-//! `cargo run --release --bin soak -- --rollouts 200`: rollouts under load, with a random fault in each. Exits with
-//! 0 only if all checks pass.
+//! `cargo run --release --bin soak -- --rollouts 200`: rollouts under load, with a random fault in
+//! each. Exits with 0 only if all checks pass.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

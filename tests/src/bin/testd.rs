@@ -1,6 +1,11 @@
-//! Service of the tests, run as `testd PORT [--in-lab]` in the release's directory. It answers `/ready` with the release's
-//! `VERSION`, depending on its `MODE`, `/pid` with its process id, and `/` with an error in the mode `errors`, or not at all in the mode `mute`. On SIGTERM, it finishes open requests.
-//! After a request for `/flap`, it is not ready for eight of every sixteen seconds.
+//! The web service that tests deploy. It runs as `testd PORT [--in-lab]` in the release's
+//! directory, where the file `MODE` selects a way to misbehave. On SIGTERM, it finishes open
+//! requests.
+//!
+//! - `/ready` returns the contents of `VERSION`, or 503 in the mode `unready`.
+//! - `/pid` returns the process id.
+//! - `/` returns 200. It returns 500 in the mode `errors`, and no response in the mode `mute`.
+//! - `/flap` makes the service unready for eight of every sixteen seconds from then on.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -19,15 +24,16 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Time that `/slow` takes: long for a request, short for a drain.
 const SLOW_RESPONSE_DELAY: Duration = Duration::from_millis(200);
 
-/// Duration of a start. Without it, a whole restart can fit between two probes of a prober.
+/// Without this delay, a whole restart can fit between two probes.
 const START_DELAY: Duration = Duration::from_millis(200);
 
-/// Duration of a slow start. Balancers notice that the service is down.
+/// Long enough for balancers to notice that the service is down.
 const SLOW_START_DELAY: Duration = Duration::from_secs(1);
 
 static IS_FLAPPING: AtomicBool = AtomicBool::new(false);
 
-/// Returns whether the service is not ready now. Its port spreads the services over time.
+/// Returns whether the service is in the unready phase of flapping. The port shifts the phase, so
+/// that services do not all flap at once.
 fn is_in_flap(port: u16) -> bool {
     IS_FLAPPING.load(Relaxed)
         && (UNIX_EPOCH.elapsed().unwrap().as_secs() + u64::from(port / 2)) % 16 < 8
@@ -79,7 +85,7 @@ async fn main() {
     let mut sigterm = signal(SignalKind::terminate()).unwrap();
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
-    // Outside of a lab, every loopback address reaches the service, and no other.
+    // Outside a lab, the service is reachable on every loopback address, and on no other.
     if std::env::args().nth(2).as_deref() != Some("--in-lab") {
         socket.bind_device(Some(b"lo")).unwrap();
     }

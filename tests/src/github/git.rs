@@ -1,4 +1,4 @@
-//! Repositories over HTTP, as `git http-backend` serves them.
+//! Serves git repositories over HTTP, using `git http-backend`.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use super::{Request, Response};
 
-/// Answers a request of git about one of the bare repositories below `root`.
+/// Handles a git request for one of the bare repositories below `root`.
 pub(super) fn handle(root: &Path, request: &Request) -> Response {
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
     let mut git = Command::new("git");

@@ -1,7 +1,10 @@
-//! Stand-in for GitHub and GitHub Enterprise: its API, its repositories, and the host from which it lets files be downloaded.
+//! Fake GitHub and GitHub Enterprise: the API, the git repositories, and the separate host that
+//! serves downloads.
 //!
-//! It refuses what GitHub refuses. The sources are `best-practices-for-using-the-rest-api.md`, `rate-limits-for-the-rest-api.md` and
-//! `token-expiration-and-revocation.md` of github/docs, and answers of GitHub that its users have quoted.
+//! It rejects the requests that GitHub rejects. The sources are
+//! `best-practices-for-using-the-rest-api.md`, `rate-limits-for-the-rest-api.md` and
+//! `token-expiration-and-revocation.md` in github/docs, and responses that GitHub's users have
+//! quoted.
 
 mod git;
 
@@ -22,13 +25,13 @@ use crate::tls_proxy::TlsProxy;
 
 const HOST: &str = "api.github.com";
 
-/// Name of the stand-in as a GitHub Enterprise with private repositories.
+/// Host name of the fake GitHub Enterprise, whose repositories are private.
 pub const ENTERPRISE: &str = "github.example.org";
 
-/// Time after which a stalled request is answered after all.
+/// Time after which a stalled request gets its response anyway.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Token that the API asks for, until it expires.
+/// Token that the API requires, until it expires.
 pub const TOKEN: &str = "secret-token";
 
 /// Path of the repository `acme/shop` in the API.
@@ -40,7 +43,7 @@ const RENAMED: &str = "/api/v3/repositories/1296269/";
 /// Path of the same repository in the API of github.com. There it is public, and needs no token.
 const PUBLIC_REPOSITORY: &str = "/repos/acme/shop/";
 
-/// Running stand-in. It remembers the states that are reported to it, and fails each second report.
+/// Running fake. It records the statuses that are reported to it, and fails every second report.
 pub struct FakeGithub {
     /// Address of the API, as IP and port.
     pub address: String,
@@ -56,14 +59,13 @@ struct State {
     releases: Vec<Release>,
     /// Contents of all assets. The index is the id.
     files: Vec<Vec<u8>>,
-    /// Address of the second host.
     download_address: String,
-    /// Headers of all requests to the second host.
+    /// Headers of all requests to the download host.
     download_requests: Vec<String>,
     /// Token that has replaced the first one.
     token: Option<String>,
     is_renamed: bool,
-    /// End of a secondary rate limit, and the requests that have met it.
+    /// End of a secondary rate limit. `limited` counts the requests that it rejected.
     limit: Option<Instant>,
     limited: usize,
     /// Directory with the bare repositories.
@@ -71,7 +73,7 @@ struct State {
     stall: Stall,
 }
 
-/// State of the one request that gets no answer.
+/// State of the single request whose response is held back.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Stall {
     #[default]
@@ -93,18 +95,19 @@ struct Request {
     body: Vec<u8>,
 }
 
-/// Answer to a request: its status with further headers, and its body.
+/// Status line with any extra headers, and the body.
 type Response = (String, Vec<u8>);
 
 impl FakeGithub {
-    /// Starts both hosts.
+    /// Starts the API and the download host on loopback.
     pub fn start() -> Self {
         Self::start_on([127, 0, 0, 1].into(), [127, 0, 0, 2].into())
     }
 
-    /// Starts both hosts as github.com for a server of a lab.
+    /// Starts the fake, and makes a lab server resolve and trust it as api.github.com.
     pub fn start_for(server: &LabServer) -> Self {
-        // Connecting sends nothing. It selects the address of this machine in the network of the lab.
+        // Connecting sends nothing. It selects the address of this machine in the network of the
+        // lab.
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.connect((server.address, 1)).unwrap();
         let address = socket.local_addr().unwrap().ip();
@@ -124,7 +127,8 @@ impl FakeGithub {
         Self { address, state, tls_proxy: None }
     }
 
-    /// Returns a script in place of `baton` that reaches this stand-in as api.github.com, through a proxy.
+    /// Returns a wrapper script for `baton` that reaches this fake as api.github.com, through a
+    /// proxy.
     pub fn baton_script(&mut self) -> String {
         let front =
             self.tls_proxy.insert(TlsProxy::start(HOST, ([127, 0, 0, 1], 0).into(), &self.address));
@@ -136,8 +140,8 @@ impl FakeGithub {
         )
     }
 
-    /// Serves the bare repositories in a directory as private ones of [`ENTERPRISE`]. Returns the variables with which git and baton
-    /// reach that host.
+    /// Serves the bare repositories in a directory as private ones of [`ENTERPRISE`]. Returns the
+    /// variables with which git and baton reach that host.
     pub fn host_repositories(&mut self, repositories: &Path) -> [(&'static str, String); 5] {
         self.state.lock().unwrap().repositories = repositories.to_owned();
         let front = TlsProxy::start(ENTERPRISE, ([127, 0, 0, 1], 0).into(), &self.address);
@@ -152,7 +156,7 @@ impl FakeGithub {
         ]
     }
 
-    /// Lets the token expire, and takes this one from now on.
+    /// Expires the current token, and accepts `token` from now on.
     pub fn renew_token(&self, token: &str) {
         self.state.lock().unwrap().token = Some(token.to_owned());
     }
@@ -162,17 +166,17 @@ impl FakeGithub {
         self.state.lock().unwrap().is_renamed = true;
     }
 
-    /// Begins a secondary rate limit, whose answers do not name its end.
+    /// Starts a secondary rate limit. Its responses do not say when it ends.
     pub fn limit_for(&self, time: Duration) {
         self.state.lock().unwrap().limit = Some(Instant::now() + time);
     }
 
-    /// Returns the number of requests that have met the rate limit.
     pub fn rate_limited_count(&self) -> usize {
         self.state.lock().unwrap().limited
     }
 
-    /// Leaves the next request with this text in its body without an answer, until [`FakeGithub::resume`].
+    /// Holds back the response to the next request with this text in its body, until
+    /// [`FakeGithub::resume`].
     pub fn stall(&self, text: &'static str) {
         self.state.lock().unwrap().stall = Stall::Planned(text);
     }
@@ -187,7 +191,7 @@ impl FakeGithub {
         self.state.lock().unwrap().stall = Stall::None;
     }
 
-    /// Waits until the last state of a commit is reported, and returns it with its description.
+    /// Waits until a commit's status is not pending, and returns the state and its description.
     pub fn wait_for_final_status(&self, commit: &str) -> (String, String) {
         let path = format!("{REPOSITORY}statuses/{commit}");
         wait("GitHub is told of the end", || {
@@ -242,7 +246,7 @@ impl FakeGithub {
         *self.state.lock().unwrap().files.last_mut().unwrap() = std::fs::read(file).unwrap();
     }
 
-    /// Returns the headers of all requests to the second host.
+    /// Returns the headers of all requests to the download host.
     pub fn download_requests(&self) -> Vec<String> {
         self.state.lock().unwrap().download_requests.clone()
     }
@@ -323,7 +327,6 @@ impl Request {
 }
 
 impl State {
-    /// Answers a request to the API.
     fn handle_api(&mut self, request: &Request) -> Response {
         let (token, login) =
             (self.token.as_deref().unwrap_or(TOKEN), request.header("authorization"));
@@ -421,7 +424,7 @@ impl State {
         ("201 Created".to_owned(), json!({ "id": 7 }).to_string().into_bytes())
     }
 
-    /// Answers a request to the second host, which first redirects to itself.
+    /// Handles a request to the download host, which first redirects to itself.
     fn handle_download(&mut self, request: &Request) -> Response {
         self.download_requests.push(request.head.clone());
         match request.path.strip_prefix("/stored/") {

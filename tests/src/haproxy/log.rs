@@ -1,4 +1,4 @@
-//! HAProxy's own log of every request.
+//! Receives HAProxy's request log over UDP, and counts the failed requests.
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
@@ -7,19 +7,18 @@ use std::time::Duration;
 
 use rustix::net::sockopt::set_socket_recv_buffer_size;
 
-/// Size of the receive buffer, enough for seconds of log. The count lacks lines that the kernel drops.
+/// Size of the receive buffer, enough for several seconds of log. Lines that the kernel drops would
+/// be missing from the count.
 const LOG_BUFFER_BYTES: usize = 4 << 20;
 
 /// Time without new lines after which the log is taken to be complete.
 const LOG_QUIET: Duration = Duration::from_millis(500);
 
-/// Maximum number of log lines that are kept of failed requests.
+/// Maximum number of log lines of failed requests that are kept.
 const FAILURES_MAX: usize = 20;
 
-/// Summary of the log.
 #[derive(Clone, Debug, Default)]
 pub struct LogSummary {
-    /// Number of requests of clients.
     pub requests: u64,
     /// Number of requests that the balancer or a server failed, or that ended abnormally.
     pub failed: u64,
@@ -50,8 +49,8 @@ impl LogSummary {
     }
 }
 
-/// Format of a log line: status, how the session ended (`--` if normally), server, and the request itself
-/// (configuration manual, section 8.2.4).
+/// Format of a log line: status, how the session ended (`--` if normally), server, and the request
+/// itself (configuration manual, section 8.2.4).
 pub(super) const LOG_FORMAT: &str = "%ST %ts %s %{+Q}r";
 
 /// Log that is read while HAProxy writes it, until this value is dropped.

@@ -1,4 +1,4 @@
-//! Real HAProxy in front of the services of a mesh, with its own log of every request.
+//! Runs a real HAProxy in front of the services of a mesh, and collects its request log.
 
 mod log;
 
@@ -18,17 +18,16 @@ pub use log::LogSummary;
 
 /// HAProxy process that ends when this value is dropped.
 pub struct Haproxy {
-    /// Port for clients.
     pub frontend_port: u16,
-    /// Configuration file.
     pub config: PathBuf,
     dir: PathBuf,
     log: log::Log,
     process: Option<Child>,
 }
 
-/// Priority of HAProxy, which only root can give. Its one thread shares the cores with a thread for each open request and each probed
-/// port. As their equal, it would get less time with every request that waits for it.
+/// Priority of HAProxy, which only root can set. Its single thread competes with one thread for
+/// each open request and each probed port. At equal priority, each waiting request would further
+/// reduce its CPU time.
 const NICENESS: i32 = -15;
 
 /// Returns the path of HAProxy. Skips the calling test if it is not installed.
@@ -36,9 +35,10 @@ pub fn find() -> Option<PathBuf> {
     find_installed("haproxy")
 }
 
-/// Returns the configuration without the backend. Each request has one try (`retries 0`, no redispatch), so that a
-/// service that stops too early causes a failed request. Idle connections of clients stay open, because closing one
-/// could collide with the next request on it. Probes, which speak HTTP/1.0, are no part of the load and are not logged.
+/// Returns the configuration without the backend. Each request has one try (`retries 0`, no
+/// redispatch), so that a service that stops too early causes a failed request. Idle connections of
+/// clients stay open, because closing one could collide with the next request on it. Probes, which
+/// speak HTTP/1.0, are no part of the load and are not logged.
 fn base_config(front: u16, log: &log::Log, socket: &Path) -> String {
     format!(
         "global\n  maxconn 4000\n  nbthread 1\n  log 127.0.0.1:{} format raw local0\n\
@@ -62,7 +62,7 @@ impl Haproxy {
         Self { frontend_port: front, config, dir, log, process: None }
     }
 
-    /// Writes the backend by `baton lb`. Then `change` may adapt the configuration.
+    /// Writes the backend with `baton lb`. Then `change` may adapt the configuration.
     pub(crate) fn configure(&self, mesh: &TestMesh, change: impl Fn(String) -> String) {
         wait("every agent's port is known", || {
             let output = mesh.cli(0, &["lb", "haproxy", "-g", "web"]);
@@ -101,9 +101,10 @@ impl Haproxy {
         wait("HAProxy listens", || TcpStream::connect(("127.0.0.1", self.frontend_port)).ok());
     }
 
-    /// Starts HAProxy in front of all services of a mesh with agents, and waits until it sends requests to each. No
-    /// node reads it. It learns of changes sooner than with the settings of `baton lb`, so that a
-    /// [`Balancer::Unmonitored`](crate::mesh::BalancerMode::Unmonitored) mesh needs only a short delay.
+    /// Starts HAProxy in front of all services of a mesh with agent-checks, and waits until it
+    /// sends requests to each. No node monitors it. Its checks run more often than `baton lb`
+    /// configures, so that a [`Balancer::Unmonitored`](crate::mesh::BalancerMode::Unmonitored) mesh
+    /// needs only a short drain delay.
     pub fn start_unmonitored(program: &Path, mesh: &TestMesh) -> Self {
         let mut haproxy = Self::prepare(mesh.dir().join("haproxy"));
         haproxy.configure(mesh, |text| {
@@ -132,12 +133,11 @@ impl Haproxy {
         &self.dir
     }
 
-    /// Returns the stats socket.
     pub(crate) fn socket(&self) -> PathBuf {
         self.dir.join("haproxy.sock")
     }
 
-    /// Returns the answer to a command on the stats socket.
+    /// Sends a command to the stats socket, and returns the response.
     pub fn send_command(&self, command: &str) -> String {
         let mut response = String::new();
         if let Ok(mut stream) = UnixStream::connect(self.socket()) {
@@ -159,7 +159,7 @@ impl Haproxy {
         indexes.map(|at| fields.get(at).copied().unwrap_or_default().to_owned())
     }
 
-    /// Waits until no more log lines come, and returns their summary since the last call.
+    /// Waits until the log is quiet, and returns a summary of the lines since the last call.
     pub fn take_log_summary(&self) -> LogSummary {
         self.log.take()
     }

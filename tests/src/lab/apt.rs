@@ -1,4 +1,5 @@
-//! Mirror of Debian inside a lab, with the packages that a test needs. This host fetches them once, from its own sources.
+//! Debian mirror inside a lab, with only the packages that a test needs. This host downloads them
+//! once, from its configured apt sources.
 
 use std::process::Command;
 
@@ -7,7 +8,8 @@ use super::downloads::cached;
 use super::{Lab, LabServer};
 use crate::binaries::run;
 
-/// Fetches what a bare server would for each argument, and writes the index. `$0` is the root of such a server.
+/// Script that downloads what a bare server would need to install each argument, and writes the
+/// index. `$0` is the root directory of such a server.
 const FETCH: &str = r#"mkdir -p lists/partial
 printf %s "$SOURCES" >lists.list
 apt="apt-get -qqy -o Dir::State::status=$0/var/lib/dpkg/status -o Dir::State=$PWD -o Dir::Cache=$PWD -o Dir::Cache::archives=$PWD
@@ -18,8 +20,8 @@ rm -rf lists* partial lock *.bin
 dpkg-scanpackages . >Packages"#;
 
 impl Lab {
-    /// Lets `host` serve a mirror, which becomes the only source of all machines. Each of `installations` has the arguments of one
-    /// `apt-get install` that will work.
+    /// Serves a mirror from `host`, and makes it the only apt source of all machines. Each entry of
+    /// `installations` holds the arguments of one `apt-get install` that must work.
     #[track_caller]
     pub fn start_apt_mirror(&self, host: &LabServer, installations: &[&str]) {
         let bare = debian::root(LabImage::Bare).unwrap();

@@ -1,4 +1,5 @@
-//! Certificate authority and DNS of a lab: pebble on the laptop, and the files `/etc/hosts`. No test asks a real authority.
+//! Certificate authority and DNS of a lab. The authority is pebble, an ACME test server, on the
+//! laptop. DNS is simulated with `/etc/hosts`. No test contacts a real authority.
 
 use super::laptop::LAPTOP;
 use super::{Lab, LabServer};
@@ -7,7 +8,8 @@ use super::{Lab, LabServer};
 pub const ROOT_CERTIFICATE: &str = "/srv/pebble/root.pem";
 
 impl Lab {
-    /// Starts pebble, whose certificates last for so many seconds. certbot on each server asks it, and curl on the laptop trusts it.
+    /// Starts pebble, whose certificates are valid for `seconds`. certbot on each server uses it,
+    /// and curl on the laptop trusts it.
     #[track_caller]
     pub fn start_authority(&self, seconds: u32) {
         let laptop = &self[LAPTOP];
@@ -16,7 +18,8 @@ impl Lab {
             "certificate": "/srv/pebble/api.pem", "privateKey": "/srv/pebble/api.key", "certificateValidityPeriod": seconds,
         }});
         laptop.put_file("/srv/pebble/config.json", settings.to_string());
-        // pebble would otherwise sleep at random, refuse some requests on purpose, and leave some challenges out.
+        // pebble would otherwise sleep at random, refuse some requests on purpose, and leave some
+        // challenges out.
         laptop.output(
             "cd /srv/pebble && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pebble -keyout api.key -out api.pem && \
              systemd-run --unit=pebble -E PEBBLE_VA_NOSLEEP=1 -E PEBBLE_WFE_NONCEREJECT=0 -E PEBBLE_AUTHZREUSE=0 pebble -config $PWD/config.json",
@@ -25,7 +28,7 @@ impl Lab {
         self.servers().iter().for_each(LabServer::use_authority);
     }
 
-    /// Lets a domain lead to these servers, for all machines of the lab.
+    /// Makes a domain resolve to these servers on all running machines of the lab.
     #[track_caller]
     pub fn point_domain(&self, domain: &str, to: &[&str]) {
         self.servers()
@@ -34,7 +37,8 @@ impl Lab {
             .for_each(|it| self.point_domain_on(it, domain, to));
     }
 
-    /// Like [`Lab::point_domain`], for one machine. The laptop's addresses are those of the authority.
+    /// Like [`Lab::point_domain`], for one machine. The authority resolves domains as the laptop
+    /// does.
     #[track_caller]
     pub fn point_domain_on(&self, machine: &LabServer, domain: &str, to: &[&str]) {
         let lines =
@@ -44,7 +48,7 @@ impl Lab {
 }
 
 impl LabServer {
-    /// Lets certbot ask the lab's authority.
+    /// Configures certbot to use the lab's authority.
     pub fn use_authority(&self) {
         self.put_file(
             "/etc/letsencrypt/cli.ini",

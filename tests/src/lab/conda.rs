@@ -1,4 +1,5 @@
-//! Mirror of conda-forge inside a lab, with the few packages that a test needs. This host fetches them once, by its own micromamba.
+//! Mirror of conda-forge inside a lab, with the few packages that a test needs. This host downloads
+//! them once with micromamba.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -11,7 +12,8 @@ use super::slot::CACHE_DIR;
 use crate::binaries::run;
 use crate::skip::skip;
 
-/// Writes the channel for a runtime such as `nodejs=22` into `to`, with `records` in place of its index.
+/// Downloads the packages of a runtime such as `nodejs=22` into `to`. Their metadata goes into the
+/// file `records`.
 fn fetch(runtime: &str, to: &Path) {
     let (root, files) = (tempfile::tempdir().unwrap(), to.join("files"));
     let mut plan = Command::new("micromamba");
@@ -41,7 +43,8 @@ fn fetch(runtime: &str, to: &Path) {
 }
 
 impl LabServer {
-    /// Puts a mirror with these runtimes into `/srv/mirror`, and the installer beside it. Returns false, and skips the test, without one.
+    /// Puts a mirror with these runtimes, and micromamba, into `/srv/mirror`. If this host has no
+    /// micromamba, skips the test and returns false.
     #[track_caller]
     #[must_use]
     pub fn put_mirror(&self, runtimes: &[&str]) -> bool {

@@ -1,4 +1,5 @@
-//! Debian system that all servers start from. It is built once, from the host's own apt sources, and kept.
+//! Debian images from which lab servers boot. Each is built once from the host's apt sources, and
+//! cached.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -9,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use super::slot::CACHE_DIR;
 
-/// Packages of every server, besides the essential ones.
+/// Packages of the default image, besides the essential ones.
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,procps,curl,git,\
                         ca-certificates,less,haproxy,gunicorn,nodejs,openssh-server,sudo,python3-apt,\
                         docker.io,podman,runc,busybox-static,node-ws,python3-django,python3-celery,\
@@ -21,16 +22,16 @@ const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,git,h
                             ruby-sinatra,default-jdk-headless,tomcat10,libtomcat10-embed-java,apache2,libapache2-mod-php,\
                             mariadb-server,wordpress,wordpress-theme-twentytwentythree,php-laravel-framework";
 
-/// Packages of the servers that try the packages of baton itself.
+/// Packages of the servers that test baton's packaging.
 const PACKAGING: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,openssh-server,sudo,busybox-static,rpm,python3-apt,needrestart";
 
 /// Packages of the servers on which benchmarks compare baton with other tools.
 const BENCHMARKS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,haproxy,openssh-server,rsync,ansible,sudo,git,postgresql";
 
-/// Packages of a server as a provider hands it over.
+/// Packages of a fresh server from a hosting provider.
 const BARE: &str = "systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,openssh-server,sudo";
 
-/// Packages of the machine that is everything else to bare servers.
+/// Packages of the machine that provides everything that bare servers need from outside.
 const SUPPORT_HOST: &str = "systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,openssh-client,curl,git,python3,pebble,\
                             postgresql,mariadb-server";
 
@@ -51,7 +52,8 @@ pub enum LabImage {
     SupportHost,
 }
 
-/// Releases that `BATON_LAB_DEBIAN` can name: the number, the code name, and packages that only this one needs.
+/// Releases that `BATON_LAB_DEBIAN` can name: the number, the code name, and packages that only
+/// this one needs.
 const RELEASES: [(&str, &str, &str); 3] =
     [("11", "bullseye", ""), ("12", "bookworm", ""), ("13", "trixie", ",docker-cli")];
 
@@ -59,7 +61,8 @@ const RELEASES: [(&str, &str, &str); 3] =
 const DISABLED: &str = "haproxy ssh containerd docker docker.socket podman podman.socket podman-restart \
                         podman-auto-update podman-auto-update.timer redis-server nginx certbot.timer keepalived";
 
-/// Returns the root directory of the system, which must not be changed. Builds the system if it is missing.
+/// Returns the root directory of an image, which must not be modified. Builds the image if it is
+/// missing.
 pub(super) fn root(image: LabImage) -> Result<PathBuf, String> {
     let failed = |error: std::io::Error| format!("{CACHE_DIR}: {error}");
     std::fs::create_dir_all(CACHE_DIR).map_err(failed)?;
@@ -122,7 +125,8 @@ fn build(codename: &str, packages: &str, disabled: &str, root: &Path) -> Result<
     Err(format!("no Debian system: {}", String::from_utf8_lossy(&output.stderr).trim()))
 }
 
-/// Returns the code name of the servers' release: the one that `BATON_LAB_DEBIAN` names, or else the host's.
+/// Returns the code name of the servers' release: the one that `BATON_LAB_DEBIAN` names, or else
+/// the host's.
 pub(super) fn codename() -> Result<String, String> {
     let Ok(requested) = std::env::var("BATON_LAB_DEBIAN") else { return codename_of_host() };
     let known =
@@ -141,11 +145,12 @@ fn codename_of_host() -> Result<String, String> {
     }
 }
 
-/// Returns the host's own sources of Debian packages, one per line, without those of other vendors. Another release than
-/// the host's comes from the same mirror, without its updates.
+/// Returns the host's apt sources for Debian, one per line, without those of other vendors. A
+/// release other than the host's comes from the same mirror, without its updates.
 pub(super) fn sources(codename: &str) -> Result<String, String> {
     let host = codename_of_host()?;
-    // Only downloaded lists name the vendor of a source. If apt cannot download them, older ones may exist.
+    // Only downloaded lists name the vendor of a source. If apt cannot download them, older ones
+    // may exist.
     let _ = Command::new("apt-get").args(["update", "-qq"]).output();
     let format = "$(ORIGIN)|$(CODENAME)|deb $(REPO_URI) $(RELEASE) $(COMPONENT)";
     let output = Command::new("apt-get")

@@ -1,4 +1,4 @@
-//! Files that this host fetches for its labs, and keeps.
+//! Cache of the files that this host downloads for its labs.
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -10,7 +10,8 @@ use super::slot::CACHE_DIR;
 use crate::binaries::run;
 
 impl LabServer {
-    /// Puts the files that a script fetches or builds into a directory. The script runs once, in an empty directory of this host.
+    /// Copies the files that `script` downloads or builds into the directory `to` on the server.
+    /// The script runs once, in an empty directory on this host.
     #[track_caller]
     pub fn fetch(&self, script: &str, to: &str) {
         let archive = cached("files", script, |directory| {
@@ -25,7 +26,8 @@ impl LabServer {
     }
 }
 
-/// Returns the directory for `key`. `fetch` fills it once, also if several tests ask at the same time.
+/// Returns the cache directory for `key`. `fetch` fills it once, even if several tests need it at
+/// the same time.
 pub(super) fn cached(kind: &str, key: impl Hash, fetch: impl FnOnce(&Path)) -> PathBuf {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
@@ -33,7 +35,7 @@ pub(super) fn cached(kind: &str, key: impl Hash, fetch: impl FnOnce(&Path)) -> P
     let lock = File::create(directory.with_extension("lock")).unwrap();
     lock.lock().unwrap();
     if !directory.exists() {
-        // With its usual share, a build of Next.js would take most of its test's time limit.
+        // At normal CPU priority, a build of Next.js would use most of its test's time limit.
         crate::priority::raise();
         let unfinished = directory.with_extension("unfinished");
         let _ = fs::remove_dir_all(&unfinished);

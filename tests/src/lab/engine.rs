@@ -1,4 +1,4 @@
-//! Container engines on the servers of a lab, and an image with the web server of BusyBox.
+//! Sets up Docker or podman on lab servers, and builds a test image with BusyBox's web server.
 
 use super::LabServer;
 
@@ -6,7 +6,8 @@ use super::LabServer;
 const DOCKERFILE: &str =
     "FROM scratch\nWORKDIR /www\nCMD [\"./serve\"]\nCOPY bin /bin\nCOPY www /www\n";
 
-/// Programs in the image. The first process of a container gets only the signals that it handles.
+/// Scripts in the image. They set traps, because the first process of a container gets only the
+/// signals that it handles.
 const SCRIPTS: [(&str, &str); 3] = [
     ("serve", "trap exit TERM; httpd -f -p ${PORT:-80} & wait"),
     ("jobs", JOBS),
@@ -16,8 +17,8 @@ const SCRIPTS: [(&str, &str); 3] = [
     ),
 ];
 
-/// Worker that records its start and its signal in `$LOG`. In version `xx`, it fails after a second: journald cannot
-/// assign the output of a process that has ended already.
+/// Worker that logs its start and its signal to `$LOG`. In version `xx`, it fails. It waits a
+/// second first, because journald cannot attribute the output of a process that has already exited.
 const JOBS: &str = "v=$(cat VERSION); [ $v != xx ] || { echo no queue; sleep 1; exit 1; }
 trap 'echo quit $v >>$LOG; exit' QUIT; echo start $v >>$LOG; while :; do sleep 0.2; done";
 
@@ -48,7 +49,8 @@ impl LabServer {
         self.shell("systemctl daemon-reload && systemctl start docker").assert_code(0);
     }
 
-    /// Lets an engine that has no images yet copy whole layers, as it does on a disk that cannot hold an overlay.
+    /// Switches an engine without images to the `vfs` storage driver, which copies whole layers.
+    /// Engines use it on file systems that do not support overlays.
     #[track_caller]
     pub fn use_vfs(&self, engine: &str) {
         self.output(match engine {
@@ -57,7 +59,8 @@ impl LabServer {
         });
     }
 
-    /// Writes the sources of an image to `/root/shop`. Its service answers with its version of two characters.
+    /// Writes the sources of an image to `/root/shop`. Its service answers with its version of two
+    /// characters.
     #[track_caller]
     pub fn put_image_sources(&self, version: &str) {
         self.put_file("/root/shop/Dockerfile", DOCKERFILE);

@@ -1,4 +1,5 @@
-//! Machine of a lab that stays outside the mesh. Its user `ann` is not root, and logs in to the servers as `dev`, who may use `sudo`.
+//! The laptop is the lab machine that stays outside the mesh. Its user `ann` is not root. She logs
+//! in to the servers as `dev`, who may use `sudo`.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,7 +15,8 @@ pub const LAPTOP: &str = "laptop";
 pub const PROJECT: &str = "/home/ann/shop";
 
 impl Lab {
-    /// Installs baton on the laptop alone, and lets its user log in to all other machines, whose host keys she knows.
+    /// Installs baton on the laptop alone, and lets its user log in to all other machines, whose
+    /// host keys she knows.
     #[track_caller]
     pub fn set_up_laptop(&self, package: &Path) -> &LabServer {
         let laptop = &self[LAPTOP];
@@ -31,8 +33,8 @@ impl Lab {
         laptop
     }
 
-    /// Like [`Lab::set_up_laptop`], and these servers have the package already. For `baton init` to install it takes more of a processor
-    /// than the subject of most tests.
+    /// Like [`Lab::set_up_laptop`], and also preinstalls the package on these servers. Installing
+    /// it through `baton init` would take more CPU time than the rest of most tests.
     #[track_caller]
     pub fn set_up_laptop_with_servers(&self, servers: &[&str]) -> &LabServer {
         let package = uncompressed_package();
@@ -43,7 +45,8 @@ impl Lab {
         self.set_up_laptop(&package)
     }
 
-    /// Gives a machine the login for the laptop's user, who then knows its host key.
+    /// Creates the login `dev` on a server for the laptop's user, and adds the server's host key to
+    /// her known hosts.
     #[track_caller]
     pub fn authorize_laptop(&self, server: &LabServer) {
         let laptop = &self[LAPTOP];

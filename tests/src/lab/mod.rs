@@ -1,4 +1,5 @@
-//! Servers to try baton on: Debian systems with systemd and their own addresses, all on this machine.
+//! Servers to try baton on: Debian systems with systemd and their own addresses, all on this
+//! machine.
 //!
 //! ```no_run
 //! use baton_tests::lab::Lab;
@@ -8,9 +9,9 @@
 //! lab["web1"].reboot();
 //! ```
 //!
-//! Each server is a `systemd-nspawn` container with a network namespace and a tree of control groups of its
-//! own. Its disk is an overlay in memory over one Debian system that all labs share. Only root can start a
-//! lab. `cargo run --bin lab` does so for manual use.
+//! Each server is a `systemd-nspawn` container with a network namespace and a tree of control
+//! groups of its own. Its disk is an overlay in memory over one Debian system that all labs share.
+//! Only root can start a lab. `cargo run --bin lab` does so for manual use.
 
 mod apt;
 pub mod authority;
@@ -36,26 +37,26 @@ pub use debian::LabImage;
 pub use server::LabServer;
 use slot::LabSlot;
 
-/// Last part of the first server's address.
+/// Last octet of the first server's address.
 const FIRST_ADDRESS: u8 = 11;
 
-/// Servers of one lab. The limit keeps their addresses in one network.
+/// The limit keeps the addresses of a lab's servers in one subnet.
 const SERVERS_MAX: usize = 200;
 
-/// Directory of the units and scripts that the package has.
+/// Directory with the package's units and scripts.
 const PACKAGING_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging");
 
-/// Configuration that the package brings.
+/// Default `node.toml` of the package.
 const CONFIG: &str = include_str!("../../../packaging/node.toml");
 
-/// Servers that know and reach each other. They vanish when the lab is dropped, and also when the process
-/// that started them is killed.
+/// Servers that can resolve and reach each other. They are removed when the lab is dropped, and
+/// also when the process that started them is killed.
 #[derive(Debug)]
 pub struct Lab {
     servers: Vec<LabServer>,
     slot: LabSlot,
     debian: PathBuf,
-    /// Process that removes the lab when this one ends; none if the lab is kept.
+    /// Process that removes the lab when the current process exits. `None` if the lab is kept.
     remover: Option<Child>,
 }
 
@@ -80,7 +81,7 @@ impl Lab {
         Self::start(["web1", "web2", "lb1"])
     }
 
-    /// Builds the system from which servers start, unless it is there. The first start does that, too.
+    /// Builds the Debian image for the servers, unless it exists. The first start does that, too.
     pub fn prepare(system: LabImage) -> Result<(), String> {
         debian::root(system).map(drop)
     }
@@ -120,7 +121,7 @@ impl Lab {
         self.servers[old..].iter().try_for_each(LabServer::wait_for_boot)
     }
 
-    /// Lets the servers that are added from now on have this software.
+    /// Selects the image for servers that are added from now on.
     pub fn switch_to(&mut self, system: LabImage) -> Result<(), String> {
         debian::root(system).map(|root| self.debian = root)
     }
@@ -149,7 +150,8 @@ impl Lab {
         &self.servers
     }
 
-    /// Installs the program under test on all servers that are on, with a unit that is not started yet.
+    /// Installs the binary under test on all running servers, with a systemd unit that is not
+    /// started yet.
     pub fn install_baton(&self) {
         self.servers.iter().filter(|server| server.is_on()).for_each(Self::install_baton_on);
     }
@@ -169,7 +171,7 @@ impl Lab {
         server.shell("systemctl daemon-reload").assert_code(0);
     }
 
-    /// Starts a new machine with the name and the address of one that is off.
+    /// Replaces a powered-off server with a fresh machine of the same name and address.
     #[track_caller]
     pub fn wipe(&self, name: &str) {
         self[name].wipe(&self.debian).unwrap();
@@ -177,7 +179,7 @@ impl Lab {
         self[name].power_on();
     }
 
-    /// Gives a server the address that it has not had, as DHCP would. Its name leads there from now on.
+    /// Gives a server a new address, as DHCP might, and updates the hosts files.
     #[track_caller]
     pub fn change_address(&mut self, name: &str) {
         let index = self.servers.iter().position(|it| it.name == name).expect("the server exists");
@@ -211,7 +213,8 @@ impl Lab {
         balancer.shell("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg").assert_code(0);
     }
 
-    /// Starts the ssh servers, and lets root on `from` log in to all others, whose host keys it knows.
+    /// Starts the ssh servers, and lets root on `from` log in to all others, whose host keys it
+    /// knows.
     #[track_caller]
     pub fn allow_ssh(&self, from: &str) {
         let client = &self[from];
@@ -229,12 +232,12 @@ impl Lab {
             known.push_str(&format!("{} {host_key}", server.name));
         }
         client.put_file("/root/.ssh/known_hosts", known);
-        // The default exchange of keys adds a post-quantum step, which the tests do not need.
+        // The default key exchange adds a post-quantum step, which the tests do not need.
         client.put_file("/etc/ssh/ssh_config.d/lab.conf", "KexAlgorithms curve25519-sha256\n");
     }
 
-    /// Keeps the servers when this process ends, until [`remove`](Self::remove). Each checkout of the
-    /// repository can keep one lab for each value of `BATON_LAB`.
+    /// Keeps the servers when this process ends, until [`remove`](Self::remove). Each checkout of
+    /// the repository can keep one lab for each value of `BATON_LAB`.
     pub fn keep(mut self) {
         std::fs::write(self.slot.owner_file(), owner().to_str().unwrap()).unwrap();
         if let Some(mut remover) = self.remover.take() {
@@ -286,7 +289,7 @@ impl Drop for Lab {
     }
 }
 
-/// Address of the server that was added after `others`.
+/// Returns the address of the server at index `others`.
 fn address(slot: LabSlot, others: usize) -> std::net::Ipv4Addr {
     slot.address(FIRST_ADDRESS + u8::try_from(others).expect("at most SERVERS_MAX"))
 }

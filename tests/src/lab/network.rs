@@ -5,10 +5,10 @@ use std::process::Command;
 
 use super::slot::LabSlot;
 
-/// Router of the servers. It leads nowhere, so that nothing leaves the lab.
+/// Last octet of the servers' default gateway. It forwards nothing, so no packet leaves the lab.
 const ROUTER: u8 = 1;
 
-/// This host, as the servers see it.
+/// Last octet of this host's address in the lab.
 pub(super) const HOST: u8 = 2;
 
 /// Makes the switch in a namespace of its own, where the host's packet filter does not interfere.
@@ -54,7 +54,8 @@ pub(super) fn disable_port(slot: LabSlot, server: &str) -> Result<(), String> {
     ip(&format!("-n {} link set {server} down", slot.name()))
 }
 
-/// Disconnects a server from the switch. Its own link stays up, so that it notices only silence.
+/// Disconnects a server from the switch. Its link stays up, so the server only sees that packets
+/// are lost.
 pub(super) fn unplug(slot: LabSlot, server: &str) -> Result<(), String> {
     ip(&format!("-n {} link set {server} nomaster", slot.name()))
 }

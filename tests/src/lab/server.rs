@@ -1,4 +1,5 @@
-//! Server of a lab.
+//! One server of a lab, which is a `systemd-nspawn` container. Tests run commands on it, write its
+//! files, and cut its power or network.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -16,13 +17,14 @@ const RUN_SCRIPT: &str = include_str!("run.sh");
 const ENTER_CGROUP_SCRIPT: &str =
     r#"[ -d "$0" ] || mkdir -p "$0" && echo $$ >"$0/cgroup.procs" && exec "$@""#;
 
-/// Limit for a boot. One takes 2 s on an idle machine.
+/// A boot takes 2 s on an idle machine.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Limit for a shutdown. systemd itself kills services that do not stop within 90 s.
+/// systemd itself kills services that do not stop within 90 s.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Generators of systemd for disks, consoles, init scripts and the kernel's command line. They would run at each reload, and find nothing.
+/// systemd generators for disks, consoles, init scripts and the kernel's command line. They are
+/// masked because they would run at each reload and find nothing.
 const MASKED_GENERATORS: [&str; 11] = [
     "cryptsetup",
     "debug",
@@ -37,7 +39,8 @@ const MASKED_GENERATORS: [&str; 11] = [
     "veritysetup",
 ];
 
-/// Directories of the container engines below `/var/lib`. They lie beside the disk, which is an overlay and cannot hold another one.
+/// Directories of the container engines below `/var/lib`. They are bind-mounted from outside the
+/// disk, because the disk is an overlay and cannot hold another overlay.
 const ENGINE_DIRS: [&str; 2] = ["docker", "containers"];
 
 /// Size of a full disk, and the file that fills it.
@@ -138,8 +141,8 @@ impl LabServer {
         std::fs::read_to_string(processes).ok()?.lines().next()?.parse().ok()
     }
 
-    /// Returns a number that is another one after each boot; `None` while the server is off. A command on the server could
-    /// hang while it shuts down.
+    /// Returns a number that changes with each boot, or `None` while the server is off. It runs no
+    /// command on the server, because that could hang during a shutdown.
     pub fn boot_id(&self) -> Option<u32> {
         self.init_pid()
     }
@@ -220,8 +223,8 @@ impl LabServer {
         begun.elapsed()
     }
 
-    /// Kills all processes of the server at once, and no peer hears of it. What they wrote stays on the
-    /// disk, even if it was not synced, unlike in a real power failure.
+    /// Kills all processes of the server at once, without any packet reaching its peers. Unlike in
+    /// a real power failure, unsynced writes stay on the disk.
     #[track_caller]
     pub fn cut_power(&self) {
         network::disable_port(self.slot, &self.name).unwrap();
@@ -241,7 +244,8 @@ impl LabServer {
         network::plug(self.slot, &self.name).unwrap();
     }
 
-    /// Makes the server's disk small, and fills it until [`free_disk`](Self::free_disk). The disk stays full after a reboot.
+    /// Makes the server's disk small, and fills it until [`free_disk`](Self::free_disk). The disk
+    /// stays full after a reboot.
     #[track_caller]
     pub fn fill_disk(&self) {
         self.resize_disk(FULL_DISK_SIZE);
@@ -251,7 +255,7 @@ impl LabServer {
         assert!(filling.stderr.contains("No space left"), "{filling:?}");
     }
 
-    /// Gives the server its room back.
+    /// Restores the disk's size and frees its space.
     #[track_caller]
     pub fn free_disk(&self) {
         self.resize_disk("50%");
@@ -289,8 +293,8 @@ impl LabServer {
         });
     }
 
-    /// Command that runs a program on the server, as root in its home directory; `None` if the server is
-    /// off.
+    /// Command that runs a program on the server, as root in its home directory; `None` if the
+    /// server is off.
     pub fn command(&self, program: &[&str]) -> Option<Command> {
         let init = self.init_pid()?.to_string();
         let terminal = std::env::var("TERM").unwrap_or_else(|_| "dumb".to_owned());
@@ -309,14 +313,15 @@ impl LabServer {
     #[track_caller]
     pub fn put_file(&self, path: &str, contents: impl AsRef<[u8]>) {
         let path = self.host_path(path);
-        // From here, an absolute link would lead to a file of this host.
+        // Followed from this host, an absolute symlink would point to one of the host's files.
         if path.is_symlink() {
             std::fs::remove_file(&path).unwrap();
         }
         std::fs::write(path, contents).unwrap();
     }
 
-    /// Returns the text of all files with this name that the server has written below some directories. Works on a server that is off, too.
+    /// Returns the text of all files with this name that the server has written below some
+    /// directories. Works on a server that is off, too.
     pub fn read_all(&self, name: &str, directories: &[&str]) -> String {
         let written = directories.iter().map(|dir| self.directory().join("changes").join(dir));
         let search_dirs = written.chain(ENGINE_DIRS.map(|it| self.directory().join(it)));
@@ -326,7 +331,7 @@ impl LabServer {
         .stdout
     }
 
-    /// Copies a file of this host, with its permissions. Replaces a program even while it runs.
+    /// Copies a file from this host, with its permissions. This can replace a running binary.
     #[track_caller]
     pub fn copy_file(&self, source: &Path, path: &str) {
         let path = self.host_path(path);
@@ -335,7 +340,8 @@ impl LabServer {
         std::fs::rename(new, path).unwrap();
     }
 
-    /// Installs a Debian package from a file of this host. Other packages that it needs must be there.
+    /// Installs a Debian package from a file of this host. Other packages that it needs must be
+    /// there.
     #[track_caller]
     pub fn install_package(&self, file: &Path) {
         let path = format!("/root/{}", file.file_name().unwrap().to_str().unwrap());
@@ -359,7 +365,7 @@ impl LabServer {
         Path::new("/run/netns").join(self.full_name())
     }
 
-    /// Path on this host of a file of the server, in a directory that exists.
+    /// Returns the path on this host of a file on the server, and creates its parent directory.
     #[track_caller]
     fn host_path(&self, path: &str) -> PathBuf {
         // A running server has more file systems than its disk, such as /run.
@@ -382,10 +388,10 @@ fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> Result<Duratio
     Ok(begun.elapsed())
 }
 
-/// Makes a directory with a file system in memory.
+/// Creates a directory and mounts a tmpfs on it.
 pub(super) fn mount_tmpfs(directory: &Path) -> Result<(), String> {
     std::fs::create_dir(directory).map_err(|error| error.to_string())?;
-    // Large pages halve the time for a copy of the program, which each server gets.
+    // Huge pages halve the time for copying the `baton` binary, which each server gets.
     let has_large_pages = Path::new("/sys/kernel/mm/transparent_hugepage").exists();
     let options = if has_large_pages { "mode=0700,huge=within_size" } else { "mode=0700" };
     let mounted =

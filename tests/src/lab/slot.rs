@@ -1,16 +1,17 @@
-//! Names, addresses and directory of each lab, so that several labs fit on one machine.
+//! Gives each lab a number, from which its names, subnet and directory are derived, so that several
+//! labs can run on one machine.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Labs on one machine at the same time. Each server takes some 60 MiB of memory, and more for its disk.
+/// Labs on one machine at the same time. Each server takes some 60 MiB of memory, and more for its
+/// disk.
 const LABS_MAX: u8 = 32;
 
-/// Directory of the Debian system and the labs. Only root can look inside.
+/// Directory of the Debian images and the labs. Only root can read it.
 pub(super) const CACHE_DIR: &str = "/var/cache/baton-lab";
 
-/// Script that removes a lab.
 const REMOVE_SCRIPT: &str = include_str!("remove.sh");
 
 /// Number of a lab. Everything that a lab makes on this machine is named after its number.
@@ -18,8 +19,8 @@ const REMOVE_SCRIPT: &str = include_str!("remove.sh");
 pub(super) struct LabSlot(u8);
 
 impl LabSlot {
-    /// Takes a free number, and removes the labs whose processes were killed before they could do so. The
-    /// lab has its number while the returned file is open, in any process.
+    /// Claims a free number. It also removes the labs whose processes were killed before they could
+    /// clean up. The claim lasts while any process has the returned file open.
     pub(super) fn claim() -> Result<(Self, File), String> {
         let mut claimed = None;
         for slot in (1..=LABS_MAX).map(Self) {
@@ -50,7 +51,8 @@ impl LabSlot {
         File::options().create(true).append(true).open(path)
     }
 
-    /// Name of the lab, and the beginning of the names of its control groups and network namespaces.
+    /// Name of the lab, and the beginning of the names of its control groups and network
+    /// namespaces.
     pub(super) fn name(self) -> String {
         format!("baton-lab{}", self.0)
     }
@@ -60,7 +62,8 @@ impl LabSlot {
         Path::new(CACHE_DIR).join(self.name())
     }
 
-    /// File that names the checkout for which the lab stays when its process ends.
+    /// File that marks the lab as kept after its process exits. It names the checkout that owns the
+    /// lab.
     pub(super) fn owner_file(self) -> PathBuf {
         self.directory().join("kept-for")
     }
@@ -70,7 +73,8 @@ impl LabSlot {
         std::net::Ipv4Addr::new(10, 218, self.0, last)
     }
 
-    /// Command that removes the lab as soon as its standard input ends, unless it reads `keep` there.
+    /// Command that removes the lab as soon as its standard input ends, unless it reads `keep`
+    /// there.
     pub(super) fn remover(self) -> Result<Command, String> {
         let mut command = Command::new("setsid");
         command
@@ -91,7 +95,7 @@ impl LabSlot {
     }
 }
 
-/// Returns the directory of control groups of version 2, which may exist beside those of version 1.
+/// Returns the mount point of cgroup v2, which may exist alongside cgroup v1.
 pub(super) fn cgroup_root() -> Result<PathBuf, String> {
     let mounts = std::fs::read_to_string("/proc/mounts").map_err(|error| error.to_string())?;
     let mut mounts = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());

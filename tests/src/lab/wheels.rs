@@ -1,4 +1,4 @@
-//! Packages of Python for the servers of a lab, which reach no index.
+//! Provides Python wheels to lab servers, which cannot reach a package index.
 
 use std::process::Command;
 
@@ -9,7 +9,8 @@ use crate::binaries::run;
 const FETCH: &str = r#"python3 -m venv venv; venv/bin/pip download -q --python-version "$0" --only-binary :all: "$@"; rm -r venv"#;
 
 impl LabServer {
-    /// Puts the wheels of these requirements into `/srv/wheels`, for a version of Python such as `3.13`, and lets pip take them from there.
+    /// Puts the wheels of these requirements into `/srv/wheels`, for a version of Python such as
+    /// `3.13`, and lets pip take them from there.
     #[track_caller]
     pub fn put_wheels(&self, python: &str, requirements: &str) {
         let files = cached("wheels", (python, requirements), |directory| {

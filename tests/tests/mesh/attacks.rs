@@ -1,4 +1,5 @@
-//! Attacks on running daemons, by a peer that speaks the mesh's protocol over real sockets and follows none of its rules.
+//! Attacks on running daemons by a malicious peer, which speaks the mesh protocol over real sockets
+//! but ignores its rules.
 
 use std::time::Duration;
 
@@ -112,7 +113,7 @@ impl<'a> Intruder<'a> {
         Self { mesh, number, victim, net, runtime }
     }
 
-    /// Returns a member, as after a break-in: it has the key of a server, and no other.
+    /// Joins as a compromised server, which has its node key and no other key.
     fn member(mesh: &'a TestMesh, index: usize) -> Self {
         let mut intruder = Self::connect(mesh, index, 1);
         intruder.join(&token(&root_key(mesh), 1, FUTURE)).unwrap();
@@ -159,7 +160,8 @@ impl<'a> Intruder<'a> {
         self.runtime.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, next).await.unwrap() })
     }
 
-    /// Returns whether the node answers a question, as it does for members. It has then read all earlier messages.
+    /// Returns whether the node responds to a query, as it does for members. If so, it has also
+    /// read all earlier messages.
     fn gets_response(&mut self) -> bool {
         self.send(&Message::Query(1, Vec::new()));
         self.receive(|message| matches!(message, Message::QueryAnswer(..))).is_some()
@@ -174,7 +176,7 @@ impl<'a> Intruder<'a> {
         SignedCommand::sign(author, 1, LogIndex(1), command)
     }
 
-    /// Proposes a command, and waits until the leader has applied or refused it.
+    /// Proposes a command, and waits until the leader has applied or rejected it.
     fn propose(&mut self, signed: SignedCommand) {
         self.send(&Message::Propose(signed));
         self.gets_response();

@@ -1,4 +1,5 @@
-//! Permits with a real HAProxy, configured by `baton lb haproxy`, which tries each request once.
+//! How permits depend on the state of a real HAProxy. `baton lb haproxy` configures it, and it does
+//! not retry failed requests.
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +41,8 @@ fn wait_for_the_end(mesh: &TestMesh) {
 
 #[test]
 fn permit_closes_only_after_balancer_reports_server_up() {
-    // HAProxy learns of the service's return long after the service has been ready for `min_healthy`.
+    // HAProxy learns of the service's return long after the service has been ready for
+    // `min_healthy`.
     let slow = |text: String| text.replace("agent-inter 500ms", "agent-inter 5s");
     let Some((mesh, balancer)) = start_behind_haproxy(2, "1", slow) else { return };
     roll_out(&mesh, "v2");
@@ -71,16 +73,18 @@ fn a_server_in_maintenance_counts_as_down_and_stays_there() {
     balancer.haproxy.send_command("set server web/n2 state maint");
     wait("the leader knows that n2 is in MAINT", || {
         let status = mesh.json(mesh.leader(), "status")?;
-        // Until HAProxy has been read for the first time, every server is unavailable for another reason.
+        // Until HAProxy has been read for the first time, every server is unavailable for another
+        // reason.
         status["groups"][0]["unavailable"]["n2"].as_str()?.contains("MAINT").then_some(())
     });
     let prober = PortProber::start(&mesh.ports());
-    // With the release, n2 could be the first server of the rollout, which goes alone.
+    // Give n2 the release first, so that it could be chosen as the first server of the rollout,
+    // which is updated alone.
     mesh.cli(0, &["release", "seed", &mesh.release("v2", ""), "--version", "v2"]).assert_code(0);
     mesh.cli(1, &["release", "get", "v2", "--to", mesh.dir().join("copy").to_str().unwrap()])
         .assert_code(0);
     mesh.cli(0, &["deploy", "v2", "-g", "web", "--no-wait"]).assert_code(0);
-    // The rollout is blocked only once the others have gone, one after the other.
+    // The rollout is blocked only after the other servers have been updated, one at a time.
     let updated = |port: &u16| probe(*port).as_deref() == Some("v2");
     for count in 1..=4 {
         wait("n2 holds up no other server", || {
@@ -119,7 +123,8 @@ fn server_missing_from_balancer_gets_no_permit_until_added() {
 
 #[test]
 fn no_permit_closes_while_the_balancers_witness_is_down() {
-    // HAProxy hears late of the drain and of the return, so that the permit stays open until the kill.
+    // HAProxy notices the drain and the return late, so the permit stays open until the witness is
+    // killed.
     let slow = |text: String| text.replace("agent-inter 500ms", "agent-inter 5s");
     let Some((mesh, mut balancer)) = start_behind_haproxy(3, "1", slow) else { return };
     roll_out(&mesh, "v2");

@@ -1,5 +1,6 @@
-//! Canaries by share of users, behind a real HAProxy. For twenty nodes and 50,000 requests:
-//! `cargo run --release --bin rolling -- --canary 2 --requests 50000`.
+//! Canary rollouts that send a percentage of the users to the new release, behind a real HAProxy.
+//! For twenty nodes and 50,000 requests: `cargo run --release --bin rolling -- --canary 2
+//! --requests 50000`.
 
 use baton_tests::load_test::LoadTest;
 use baton_tests::mesh::{BalancerMode, MeshOptions, TestMesh, wait};
@@ -16,7 +17,8 @@ fn a_canary_gets_its_share_and_keeps_its_users_and_no_request_fails() {
     let shares = trial.measure_first_stage("v2", 5, 5_000);
     assert!(shares.passed(), "{shares}");
 
-    // No agent answers, so that only the server-state file can tell the new HAProxy the weight.
+    // With no agent-check responding, the restarted HAProxy can get the weights only from its
+    // server-state file.
     let front = trial.balancer.haproxy.frontend_port;
     (0..2).for_each(|at| trial.mesh.kill_daemon(at));
     trial.balancer.haproxy.restart(&program);

@@ -1,4 +1,5 @@
-//! Things that all commands have in common: nouns with the same verbs, a group that may be left out, and one judgement of the mesh.
+//! Conventions that all commands share: consistent subcommands, an optional group name if there is
+//! only one group, and the same view of the mesh's health.
 
 use std::process::Command;
 

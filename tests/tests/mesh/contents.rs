@@ -1,9 +1,10 @@
-//! Files that must not get into a release without a word, and a `baton.toml` whose probe would ask another program.
+//! Checks on the contents of a release: files that cause a warning or a rejection, and a
+//! `baton.toml` whose probe would reach the wrong port.
 
 use baton_tests::binaries::{ExitOutput, find_installed, run};
 use baton_tests::mesh::TestMesh;
 
-/// Runs a script in the mesh's directory, with a git that knows nothing of this machine.
+/// Runs a script in the mesh's directory, with git isolated from this machine's configuration.
 fn shell(mesh: &TestMesh, script: &str) -> ExitOutput {
     let config =
         "[user]\nname = Ann\nemail = ann@example.org\n[protocol \"file\"]\nallow = always\n";
@@ -87,7 +88,7 @@ fn a_probe_whose_port_is_no_number_is_refused_before_any_server_gets_it() {
 fn generated_version_does_not_collide_with_existing_releases() {
     let mesh = TestMesh::start(1, "1");
     mesh.release("shop", "");
-    // Each version that the clock could give it in the next seconds is taken.
+    // Occupy every version that the clock could generate in the next seconds.
     let script = "now=$(date +%s); for n in $(seq 0 9); do baton release seed source-shop --version t$((now + n)); done >&2
         echo new >source-shop/page; version=$(baton release seed source-shop | grep -om 1 't[0-9]\\{10\\}' | head -n 1)
         baton release get web@$version --to files >&2; cat files/page";

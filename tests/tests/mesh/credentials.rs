@@ -1,4 +1,5 @@
-//! Keys that sign releases outside of the mesh, as a CI system does, and keys that give orders.
+//! Keys that sign releases outside the mesh, as a CI system does, and keys that sign operator
+//! commands.
 
 use std::process::Command;
 
@@ -9,7 +10,8 @@ use baton_tests::mesh::{TestMesh, wait};
 const GUIDE: &str = include_str!("../../steps/releases.txt");
 const KEYS: &str = include_str!("../../steps/keys.txt");
 
-/// Signs a version of the service `web`, as a machine does that is in no mesh. Returns the release file with the result.
+/// Signs a version of the service `web`, as a machine outside the mesh would. Returns the path of
+/// the release file and the command's result.
 fn sign(mesh: &TestMesh, version: &str, key: &str) -> (String, ExitOutput) {
     let source = mesh.release(version, "");
     let file = mesh.dir().join(format!("{version}.release")).to_str().unwrap().to_owned();

@@ -1,5 +1,5 @@
-//! Demo, as somebody runs it who has just cloned the repository. Its own checks pass, and nothing of it is left,
-//! however it ends.
+//! Runs `baton demo` as a new user would. Its checks must pass, and it must leave no files or
+//! processes behind, however it ends.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -9,7 +9,8 @@ use baton_tests::mesh::wait;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// Creates a directory for all files of the demo, which also starts there, and not in the repository.
+/// Creates a directory for all files of the demo, which also starts there, and not in the
+/// repository.
 fn demo_dir() -> tempfile::TempDir {
     tempfile::Builder::new().prefix("bd-").tempdir_in("/tmp").unwrap()
 }
@@ -24,7 +25,7 @@ fn summary(output: &ExitOutput) -> Value {
     serde_json::from_str(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
-/// Returns what is left of a demo: its files, and processes that name its directory.
+/// Returns a demo's leftovers: its files, and the processes that mention its directory.
 fn leftovers(dir: &Path) -> Vec<String> {
     let files = std::fs::read_dir(dir).unwrap().flatten().map(|it| it.path());
     let mut left: Vec<_> = files.map(|path| path.display().to_string()).collect();
@@ -54,7 +55,7 @@ fn twenty_nodes_are_upgraded_under_load_and_no_request_fails() {
     let changed = number("/second/new_to_each_host");
     assert!(changed < number("/second/bytes") / 20.0, "{report:#}");
     assert!(number("/second/sent_by_seed") <= 2.0 * changed, "{report:#}");
-    // CI installs HAProxy. Elsewhere, the demo may use its stand-in.
+    // CI installs HAProxy. Elsewhere, the demo may use its built-in balancer.
     let haproxy = std::env::var_os("BATON_SKIPS_NOTHING").is_some();
     assert!(!haproxy || report["balancer"] == "HAProxy", "{report:#}");
     assert_eq!(leftovers(dir.path()), [""; 0]);
@@ -75,7 +76,7 @@ fn a_version_that_never_gets_ready_is_stopped_within_the_cap_and_rolled_back() {
     let dir = demo_dir();
     let output = run(&mut demo(dir.path(), &["--bad", "-o", "json"])).assert_code(3);
     let report = summary(&output);
-    // The first failure turns the rollout back, before or after the second service has gone down.
+    // The first failure starts the rollback, before or after the second service has gone down.
     assert!((1..=2).contains(&report["most_down"].as_u64().unwrap()), "{report:#}");
     assert_eq!(report["requests_failed"], 0, "{report:#}");
     assert_eq!((&report["on_wanted"], &report["wanted"]), (&20.into(), &"v1".into()), "{report:#}");

@@ -1,4 +1,4 @@
-//! Disks that are lost, or restored from an older copy.
+//! Recovery when a node's disk is lost, cloned, or restored from an older copy.
 
 use std::process::{Child, Command, Stdio};
 
@@ -38,8 +38,9 @@ fn node_rejoins_after_its_disk_is_restored() {
     assert!(prober.finish().max_down <= 1);
 }
 
-/// Starts a daemon on a copy of a node's disk, as on another host: none of the node's other processes run there. The copy is
-/// one of an older daemon's disk, which does not say where its original is.
+/// Starts a daemon on a copy of a node's disk, as if on another host, where none of the node's
+/// other processes run. Like the disk of an older daemon, the copy does not record the original's
+/// addresses.
 fn start_clone(mesh: &TestMesh, index: usize) -> Child {
     let (origin, copy) = (mesh.data_dir(index), mesh.dir().join("copy"));
     assert!(Command::new("cp").arg("-a").args([origin, &copy]).status().unwrap().success());
@@ -60,7 +61,7 @@ fn start_clone(mesh: &TestMesh, index: usize) -> Child {
     daemon.spawn().unwrap()
 }
 
-/// Both start with the same incarnation, and the other nodes admit them in turns.
+/// Both start with the same incarnation, and the other nodes admit them alternately.
 #[test]
 fn cloned_node_and_its_original_are_reported_and_get_no_permit() {
     let mut mesh = TestMesh::start(4, "1");
@@ -118,7 +119,8 @@ fn mesh_survives_losing_two_of_three_voter_disks_in_sequence() {
             (voters.len() == 2 && !voters.contains(&index)).then_some(())
         });
         mesh.start_daemon(index);
-        // A name is not an identity: the new node is admitted when the old one is no longer a member.
+        // A name is not an identity: the new node is admitted when the old one is no longer a
+        // member.
         let log = mesh.data_dir(index).join("log");
         wait("it is told that its name is taken", || {
             std::fs::read_to_string(&log)
@@ -147,7 +149,8 @@ fn mesh_survives_losing_two_of_three_voter_disks_in_sequence() {
     });
 }
 
-/// The same happens with two servers and a witness when one server is dead: no other node can vote in its place.
+/// The same happens with two servers and a witness when one server is dead: no other node can vote
+/// in its place.
 #[test]
 fn dead_server_is_replaced_under_its_name_when_all_nodes_vote() {
     let mut mesh = TestMesh::start(3, "1");
@@ -209,7 +212,8 @@ fn assert_new_server_gets_v2(mesh: &mut TestMesh, index: usize) {
     });
 }
 
-/// The founder and one more of the three voters are lost. No rollout could ever go on.
+/// The founder and one more of the three voters are lost. Without a recovery, no rollout could ever
+/// run again.
 #[test]
 fn mesh_recovers_from_losing_a_majority_of_voters() {
     let mut mesh = TestMesh::start(4, "1");

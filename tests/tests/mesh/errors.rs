@@ -1,4 +1,4 @@
-//! Mistakes of users: each gets a clear message and an exit code, and changes nothing.
+//! User errors: each gets a clear message and an exit code, and changes nothing.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -61,7 +61,7 @@ fn operator_commands_are_validated_applied_and_audited() {
         let groups = in_json(&[&["group", "set", "web"], arguments].concat());
         (groups[0]["max_unavailable"].as_str().unwrap().to_owned(), groups[0]["limit"].clone())
     };
-    // A permission stays when the cap is set again, until it is revoked.
+    // `--allow-half` stays set when the cap changes, until it is revoked.
     let two = mesh.cli(0, &["group", "set", "web", "--max-unavailable", "2"]).assert_code(2);
     assert!(two.stderr.contains("allow-half"), "{}", two.stderr);
     assert_eq!(cap(&["--max-unavailable", "2", "--allow-half"]).1, 2);

@@ -1,4 +1,4 @@
-//! Releases of files only, on servers without systemd.
+//! Releases that consist only of files, such as static sites, on servers without systemd.
 
 use baton_tests::binaries::run;
 use baton_tests::mesh::{TestMesh, wait};
@@ -78,7 +78,8 @@ fn shell(mesh: &TestMesh, script: &str) -> String {
     run(&mut mesh.shell(0, &format!("set -e; {{ {script}; }} 2>&1"))).assert_code(0).stdout
 }
 
-/// Deploys a site whose probe passes while the file `GROUP-is-up` exists, or the release has a file `up`.
+/// Deploys a site whose probe passes while the file `GROUP-is-up` exists, or the release has a file
+/// `up`.
 fn deploy(mesh: &TestMesh, group: &str, version: &str, more: &str) -> String {
     let up = mesh.dir().join(format!("{group}-is-up"));
     let ready = format!(
@@ -157,7 +158,7 @@ fn status_reports_a_modified_file_until_it_is_restored() {
     };
     wait("the problem", || is_named(&mesh, "status").then_some(()));
 
-    // The daemon restarts. Unlike `status`, `doctor` always asks anew.
+    // Restart the daemon. Unlike `status`, `doctor` always checks again.
     mesh.add_config(0, "");
     mesh.settle();
     shell(&mesh, "printf worse >site-0/index.html");

@@ -1,4 +1,4 @@
-//! Times at which a group takes no new release.
+//! Freeze windows: periods in which a group accepts no new release.
 
 use baton_tests::guide::exact_steps;
 use baton_tests::mesh::TestMesh;

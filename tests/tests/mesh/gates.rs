@@ -1,4 +1,5 @@
-//! Gates between two stages of a rollout, measured by a real Prometheus that reads a real HAProxy.
+//! Gates between the stages of a rollout, evaluated against a real Prometheus that scrapes a real
+//! HAProxy.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -13,10 +14,9 @@ use baton_tests::prometheus::{self, Prometheus};
 
 const GUIDE: &str = include_str!("../../steps/gates.txt");
 
-/// Requests of the load, at most.
 const REQUESTS_MAX: u32 = 20_000;
 
-/// Returns a gate whose queries need no data.
+/// Returns the config table of a Prometheus gate.
 fn gate(name: &str, server: &str, query: &str, requests: &str) -> String {
     format!(
         "[gates.{name}]\nprometheus = \"{server}\"\nquery = '{query}'\npass = \"< 0.01\"\nfail = \"> 0.05\"\n\
@@ -55,7 +55,8 @@ fn gate_decides_only_on_one_finite_value_after_enough_requests() {
     assert!(unknown.contains("[gates.good]"), "{unknown}");
 }
 
-/// Sends requests one after the other while a command runs. Returns its end, the number of failed requests, and that of all.
+/// Sends requests one at a time while a command runs. Returns the command's result, the number of
+/// failed requests, and the total number of requests.
 fn under_load(front: u16, command: impl FnOnce() -> ExitOutput + Send) -> (ExitOutput, u32, u32) {
     let send = || {
         let mut stream = TcpStream::connect(("127.0.0.1", front))?;

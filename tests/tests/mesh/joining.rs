@@ -9,7 +9,7 @@ use baton_tests::namespace::Namespace;
 use baton_tests::ports::free_port;
 use serde_json::Value;
 
-/// Server whose configuration has nothing that a test does not need.
+/// Server with a minimal configuration.
 struct Server<'a> {
     dir: tempfile::TempDir,
     port: u16,
@@ -89,7 +89,8 @@ fn default_token_has_an_address_that_other_machines_can_reach() {
     let token = founder.cli(&["token"]).assert_code(0).stdout;
 
     let mut second = Server::new(None);
-    // As an editor on Windows saves it, below an empty line.
+    // The token as a Windows editor would save it: with a byte order mark, CRLF and a leading empty
+    // line.
     second.join(&format!("\u{feff}\r\n{}\r\n", token.trim())).assert_code(0);
     second.start("web2");
     wait("both are members", || (founder.json("status")?["members"] == 2).then_some(()));

@@ -1,5 +1,6 @@
-//! Machines in trouble: a full or read-only disk, no descriptors left, a long sleep, a second daemon, a missing
-//! socket. Baton names the reason, loses nothing, and continues when it can.
+//! Faults on a machine: a full or read-only disk, no file descriptors left, a long suspend, a
+//! second daemon, a missing socket. baton must report the cause, lose nothing, and continue when it
+//! can.
 
 use std::fs::Permissions;
 use std::io::{Read as _, Write as _};
@@ -21,7 +22,8 @@ use rustix::process::{Signal, kill_process};
 struct Mount(PathBuf);
 
 impl Mount {
-    /// Mounts a small file system on a directory, with a copy of its contents; `None` if this user may not mount.
+    /// Mounts a small file system on a directory, with a copy of its contents; `None` if this user
+    /// may not mount.
     fn small(dir: &Path, size: &str) -> Option<Self> {
         let saved = dir.with_extension("saved");
         run(Command::new("cp").arg("-a").arg(dir).arg(&saved)).assert_code(0);
@@ -126,7 +128,7 @@ fn missing_socket_is_reported_and_restored_by_a_restart() {
     mesh.deploy("v2");
 }
 
-/// Longer than evidence, requests to begin, elections and pings last.
+/// Longer than the timeouts of health reports, requests to begin, elections and pings.
 const SUSPEND_DURATION: Duration = Duration::from_secs(20);
 
 #[test]
@@ -166,7 +168,7 @@ fn daemon_out_of_descriptors_does_not_stop_its_service() {
     mesh.deploy("v2");
 }
 
-/// Returns the answer of a node's agent to a load balancer.
+/// Returns a node's response to a load balancer's agent-check.
 fn agent_check(mesh: &TestMesh, index: usize) -> Option<String> {
     let port = mesh.nodes[index].agent_port.unwrap();
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
@@ -242,7 +244,7 @@ fn damaged_release_is_repaired_by_scrub_or_reseeding() {
     assert!(scrubbed.contains("repaired: damage in") && scrubbed.contains("sound"), "{scrubbed}");
     assert_eq!(content(&mesh, 1), "sound");
 
-    // A daemon has the chunks that it has sent last in its memory, too.
+    // Restart the daemons, because each also caches its recently sent chunks in memory.
     (0..3).for_each(|index| mesh.add_config(index, ""));
     mesh.settle();
     (0..3).for_each(|index| damage(&mesh, index));

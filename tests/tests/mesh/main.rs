@@ -1,4 +1,5 @@
-//! Meshes of real processes on this machine, whose services run under the shim.
+//! System tests on meshes of real processes on this machine. Services run under the shim, without
+//! systemd.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

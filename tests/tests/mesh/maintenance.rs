@@ -1,4 +1,5 @@
-//! Maintenance of servers under the same cap as rollouts: `baton guard`, `baton drain` and `baton return`.
+//! Maintenance of servers under the same cap as rollouts: `baton guard`, `baton drain` and
+//! `baton return`.
 
 use std::process::{Child, Command, Stdio};
 
@@ -20,7 +21,8 @@ fn permits(mesh: &TestMesh, at: usize) -> usize {
     wait("the permits", || Some(mesh.json(at, "permits")?.as_array()?.len()))
 }
 
-/// Starts a command under guard that lasts until the test ends it, and waits until it runs.
+/// Starts a command under `baton guard` that runs until the test kills it, and waits until it has
+/// started.
 fn start_guarded_command(mesh: &TestMesh, at: usize) -> Child {
     let begun = mesh.dir().join("begun");
     let script = format!("touch {}; exec sleep 1000", begun.display());

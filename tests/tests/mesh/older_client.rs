@@ -1,4 +1,4 @@
-//! CI job that still has the program of the last release.
+//! Compatibility with a CI job that still uses the binary of the last release.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! The guide's recipes for Caddy and nginx, with the real programs. Neither may repeat a failed request here.
+//! Tests the guide's recipes for Caddy and nginx with the real binaries. Retries are turned off, so
+//! that they cannot hide a failed request.
 
 use std::fs;
 use std::net::TcpStream;
@@ -12,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 const GUIDE: &str = include_str!("../../../docs/reference/balancers.md");
 
-/// Returns the code block of the guide that has this comment, with each text replaced.
+/// Returns the guide's code block that contains this comment, with the replacements applied.
 fn block(comment: &str, replacements: &[(&str, &str)]) -> String {
     let block = GUIDE.split("```").find(|block| block.contains(&format!("\n# {comment}"))).unwrap();
     let (_language, block) = block.split_once('\n').unwrap();
@@ -22,7 +23,7 @@ fn block(comment: &str, replacements: &[(&str, &str)]) -> String {
     })
 }
 
-/// Balancer that ends with this value.
+/// Stops the balancer when dropped.
 struct BalancerProcess(Child);
 
 impl BalancerProcess {

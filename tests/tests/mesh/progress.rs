@@ -1,4 +1,4 @@
-//! Output of commands while a deployment takes long.
+//! Progress output during a slow deployment.
 
 use std::fs::{self, File};
 

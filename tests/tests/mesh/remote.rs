@@ -18,7 +18,8 @@ use baton_tests::ports::free_port;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// Mesh whose second node accepts deployments from outside, on this address. That node has no key for orders.
+/// Starts a mesh whose second node accepts deployments from outside, and returns that node's
+/// address. The node has no key for operator commands.
 pub(crate) fn start_remote_mesh() -> (TestMesh, String) {
     let mut mesh = TestMesh::start(3, "1");
     let address = format!("127.0.0.1:{}", free_port());
@@ -134,8 +135,8 @@ impl Drop for Daemon {
     }
 }
 
-/// A load balancer often is the only server that the outside reaches. Its witness gets no releases of others, and must pass on those
-/// that are made there.
+/// A load balancer is often the only server that is reachable from outside. Its witness does not
+/// receive releases from other nodes, but must forward the ones that are uploaded to it.
 #[test]
 fn a_ci_job_deploys_through_a_witness() {
     let mesh = TestMesh::start(2, "1");
@@ -174,7 +175,7 @@ impl Thief {
         Self { signer: key.parse().unwrap(), address: address.to_owned(), runtime }
     }
 
-    /// Sends a request, and returns the kind and the text of the refusal, or the answer if there is none.
+    /// Sends a request. Returns the response body, or the error message if the request is rejected.
     fn call(&self, method: &str, path: &str, body: &[u8]) -> Result<Value, String> {
         let response = self.runtime.block_on(async {
             let (_, mut stream) = baton_host::connection::connect(&self.address, &self.signer).await.unwrap();

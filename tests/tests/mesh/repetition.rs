@@ -1,4 +1,4 @@
-//! Commands that are sent twice.
+//! Commands that are sent twice must have the same effect as if they were sent once.
 
 use baton_tests::binaries::{ExitOutput, run, testd_binary};
 use baton_tests::mesh::TestMesh;
@@ -57,7 +57,7 @@ fn repeating_a_command_starts_only_one_rollout() {
     ] {
         let before = rollouts();
         run_shell(&mesh, &format!("rm starts && touch hold && {command} --no-wait")).assert_code(0);
-        // The second command waits for the rollout, and one with another goal is refused.
+        // The repeated command waits for the rollout. A command with a different goal is rejected.
         run_shell(&mesh, &format!("{command} --timeout 1s")).assert_code(7);
         run_shell(&mesh, "baton deploy ./source-other").assert_code(5);
         if command.contains("rollback") {

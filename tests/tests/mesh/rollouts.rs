@@ -1,4 +1,4 @@
-//! Rollouts with real processes, checked by a prober that knows only ports.
+//! Rollouts with real processes, checked from outside by a prober that polls the services' ports.
 
 use std::net::TcpStream;
 use std::process::Stdio;
@@ -87,8 +87,8 @@ fn killed_holder_keeps_its_permit_and_resumes() {
     let source = mesh.release("v2", "");
     mesh.cli(0, &["seed", &source, "--version", "v2"]).assert_code(0);
     let prober = PortProber::start(&mesh.ports());
-    // Open connections keep a service from being stopped. The leader's service has none, so that the leader
-    // finishes: its death is another test.
+    // Open connections keep a service from being stopped. The leader's service gets none, so that
+    // the leader finishes its restart. Another test covers the death of the leader.
     let mut ports = mesh.ports();
     ports.remove(leader);
     let connect = |port: &u16| TcpStream::connect(("127.0.0.1", *port)).unwrap();
@@ -109,7 +109,7 @@ fn killed_holder_keeps_its_permit_and_resumes() {
     wait("the rollout waits for the holder", || {
         mesh.wait_for_blocker(leader).contains(&format!("{name} holds permit")).then_some(())
     });
-    // The permit must not lapse either when its request to begin does, after 5 s.
+    // The permit must stay open even after its request to begin has expired, which takes 5 s.
     std::thread::sleep(Duration::from_secs(3));
     let permits = mesh.json(leader, "permits").unwrap();
     let holders: Vec<_> = permits.as_array().unwrap().iter().map(|it| &it["node"]).collect();
@@ -204,7 +204,7 @@ fn waiting_command_reports_a_lost_quorum() {
 #[test]
 fn a_node_finds_the_mesh_again_when_its_bootstrap_address_is_gone() {
     let mut mesh = TestMesh::start(4, "1");
-    // The first node has admitted every other one, and they know no address but its own.
+    // The first node admitted all others, so they were given only its address.
     let mark = "later-than-the-voters";
     mesh.cli(0, &["credential", "new", mark, "--all-groups"]).assert_code(0);
     wait("the last one has the log and the others' addresses on its disk", || {

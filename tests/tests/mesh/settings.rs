@@ -1,9 +1,9 @@
-//! Variables and secrets that the mesh has for a group, and the reload of a daemon.
+//! Variables and secrets that the mesh stores for a group, and reloading a daemon's configuration.
 
 use baton_tests::binaries::{ExitOutput, run, run_with_input, testd_binary};
 use baton_tests::mesh::{TestMesh, wait};
 
-/// Value with all that a shell, systemd or a dotenv file would change.
+/// Value with every character that a shell, systemd or a dotenv file would alter.
 const SPECIAL_VALUE: &str = " s3cr3t 'a' \"b\" \\n $HOME `c` # ä\r\n\tend\n";
 
 fn baton(mesh: &TestMesh, at: usize, args: &str) -> ExitOutput {
@@ -14,7 +14,7 @@ fn set(mesh: &TestMesh, at: usize, value: &str, options: &str) -> ExitOutput {
     run_with_input(&mut mesh.shell(at, &format!("baton env set KEY -g web {options}")), value)
 }
 
-/// Returns the value that the process of a service has.
+/// Returns the value of `KEY` in the environment of a node's service.
 pub(crate) fn service_key_value(mesh: &TestMesh, at: usize) -> Option<String> {
     let variables =
         std::fs::read_to_string(format!("/proc/{}/environ", mesh.service_pid(at))).ok()?;
@@ -29,7 +29,7 @@ fn assert_values(mesh: &TestMesh, expected: &str) {
     );
 }
 
-/// Deploys a release that ends at once, and prints its secret, if that begins with `fatal`.
+/// Deploys a release that prints its secret and exits at once if the secret starts with `fatal`.
 fn deploy(mesh: &TestMesh, version: &str) {
     let source = mesh.release(version, "");
     let file = format!("{source}/baton.toml");
@@ -142,7 +142,8 @@ fn reload_applies_a_valid_file_and_rejects_an_invalid_one() {
 fn a_value_at_the_prompt_arrives_whole_or_is_refused() {
     let mesh = TestMesh::start(3, "1");
     baton(&mesh, 0, "group create web --servers n1,n2,n3").assert_code(0);
-    // `script` gives the command a terminal, and would end the input as soon as its own one ends.
+    // `script` gives the command a terminal. It would close the command's input as soon as its own
+    // input ends, so the pipe is kept open.
     let line = "rm -f screen done; (until grep -qs 'Value of' screen || test -e done; do sleep 0.1; done; cat keys; until test -e done; do sleep 0.1; done) |
         (timeout 60 script -qefc 'baton env set KEY -g web --no-restart' screen; code=$?; touch done; exit $code)";
     let type_in = |keys: &str| {

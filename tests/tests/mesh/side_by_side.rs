@@ -1,4 +1,5 @@
-//! Two instances on two ports, behind a real HAProxy. For twenty nodes: `cargo run --release --bin rolling -- --blue-green`.
+//! Rollouts in which each server runs the old and the new release on two ports, behind a real
+//! HAProxy. For twenty nodes: `cargo run --release --bin rolling -- --blue-green`.
 
 use baton_tests::blue_green::versions_during;
 use baton_tests::haproxy;

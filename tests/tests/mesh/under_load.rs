@@ -1,5 +1,6 @@
-//! Rollouts behind a real HAProxy, under load, checked by client, balancer and prober. For twenty nodes and 20,000
-//! requests, five times: `cargo run --release --bin rolling -- --times 5`.
+//! Rollouts under load behind a real HAProxy, checked by the client, HAProxy's log and the prober.
+//! For five runs with twenty nodes and 20,000 requests:
+//! `cargo run --release --bin rolling -- --times 5`.
 
 use baton_tests::haproxy;
 use baton_tests::load_test::LoadTest;

@@ -1,4 +1,5 @@
-//! Libraries that a crate must not have. Decisions do no I/O, and their randomness is given; a client needs no Linux.
+//! Checks that crates do not depend on forbidden libraries. The protocol crates do no I/O and get
+//! their randomness from the caller. The client crates must not need Linux.
 
 use std::process::Command;
 
@@ -6,7 +7,7 @@ use baton_tests::binaries::run;
 
 use crate::ROOT;
 
-/// Returns those of `crates` on which a package depends, directly or not.
+/// Returns the members of `crates` that a package depends on, directly or indirectly.
 fn dependencies_among(package: &str, crates: &[&str], options: &[&str]) -> Vec<String> {
     let mut tree = Command::new(env!("CARGO"));
     tree.current_dir(ROOT).args(["tree", "--locked", "--package", package]);
@@ -23,14 +24,15 @@ fn protocol_has_no_library_for_sockets() {
     assert_eq!(dependencies_among("baton-protocol", &sockets, &[]), [""; 0]);
 }
 
-/// raft needs `rand` only for its election timeout, which `consensus/election.rs` replaces after every step.
+/// raft needs `rand` only for its election timeout, which `consensus/election.rs` replaces after
+/// every step.
 #[test]
 fn only_raft_brings_randomness_into_protocol() {
     let randomness = ["getrandom", "rand", "fastrand", "uuid"];
     assert_eq!(dependencies_among("baton-protocol", &randomness, &["--prune", "raft"]), [""; 0]);
 }
 
-/// `baton-source` depends on `baton-api`, and that on `baton-files`.
+/// Checking `baton-source` also covers its dependencies `baton-api` and `baton-files`.
 #[test]
 fn client_crates_do_not_depend_on_daemon_libraries() {
     let of_daemon = ["baton-host", "libp2p", "aws-lc-sys", "zbus", "redb", "netlink-sys"];

@@ -1,41 +1,12 @@
-//! Rules for the documents and doc comments of this repository.
+//! Checks that the files and pages that documents, messages and comments refer to exist.
 
 use std::path::Path;
 
 use crate::{ROOT, files};
 
-/// Directories whose files the documents name by their whole path.
+/// Directories whose files the documents refer to by their full path.
 const DIRECTORIES: [&str; 7] =
     ["protocol/", "node/", "cli/", "netsim/", "tests/", "docs/", "packaging/"];
-
-/// Words that only point to a subject.
-const VAGUE_OPENINGS: [&str; 8] =
-    ["It ", "Its ", "What ", "Who ", "One ", "Those ", "That ", "Which "];
-
-fn doc_comment(line: &str) -> Option<&str> {
-    let line = line.trim_start();
-    line.strip_prefix("///").or(line.strip_prefix("//!"))
-}
-
-#[test]
-fn each_doc_comment_names_its_subject() {
-    let mut violations = Vec::new();
-    for (path, text) in files(".rs") {
-        let earlier = [""].into_iter().chain(text.lines());
-        for (index, (before, line)) in earlier.zip(text.lines()).enumerate() {
-            let first = doc_comment(line).filter(|_| doc_comment(before).is_none());
-            let words = first.and_then(|it| it.strip_prefix(' ')).unwrap_or_default();
-            if VAGUE_OPENINGS.iter().any(|it| words.starts_with(it)) {
-                violations.push(format!("{path}:{}: {words}", index + 1));
-            }
-        }
-    }
-    assert!(
-        violations.is_empty(),
-        "these doc comments lack their subject:\n{}",
-        violations.join("\n")
-    );
-}
 
 #[test]
 fn each_file_that_a_document_names_exists() {

@@ -1,4 +1,8 @@
-//! Commands of the guide: a test of some part runs each one, and has seen the output that the page shows.
+//! Checks that a test runs each command in the guide, and that the command prints what the page
+//! shows.
+//!
+//! `./check` runs the tests in parts (the subjects in `tests/subjects`). `tests/guide-owners` says
+//! which part must run which command.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +11,13 @@ use baton_tests::guide::{GuideStep, OUTPUT_PREFIX, all_steps};
 use crate::files;
 use crate::subjects::{read_file, subjects};
 
-/// Command on a page.
 struct DocumentedCommand {
     location: String,
     /// Line with the host, such as `web1$ baton status`.
     line: String,
-    /// Lines below it.
+    /// Output that the page shows below the command.
     output: Vec<String>,
-    /// Part that must run it.
+    /// Part of `./check` that must run the command.
     part: Option<String>,
 }
 
@@ -56,7 +59,8 @@ fn commands() -> Vec<DocumentedCommand> {
     found
 }
 
-/// Returns a line without what differs from run to run: numbers, ids and the width of columns. Counts of servers stay.
+/// Removes from a line what differs from run to run: numbers, ids and column widths. Server counts
+/// such as "2 of 3" are kept.
 fn normalize(line: &str) -> String {
     let mut words = Vec::from_iter(line.split(' ').map(str::to_owned));
     for at in (2..words.len()).filter(|_| !line.contains("request")) {
@@ -86,7 +90,7 @@ fn normalize(line: &str) -> String {
     String::from_iter(characters).replace("0.0", "0").trim().to_owned()
 }
 
-/// Returns whether the program has printed a line as a page shows it. There, `…` stands for any text.
+/// Returns whether a printed line matches a line on a page, where `…` stands for any text.
 fn matches_output(shown: &str, printed: &str) -> bool {
     let (shown, printed) = (normalize(shown), normalize(printed));
     let pieces = Vec::from_iter(shown.split('…').map(str::trim));
@@ -96,7 +100,7 @@ fn matches_output(shown: &str, printed: &str) -> bool {
         .is_some()
 }
 
-/// Says why the record has no run of a command as its page shows it.
+/// Returns an error message unless the record has a run of the command with the documented output.
 fn find_mismatch(shown: &DocumentedCommand, record: &[&str]) -> Option<String> {
     let runs = record.iter().enumerate().filter(|(_, it)| **it == shown.line);
     let missing = runs.map(|(index, _)| {

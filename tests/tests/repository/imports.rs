@@ -1,4 +1,5 @@
-//! Imports that the folders of the daemon and the commands of `cli` may have. The compiler keeps the crates apart. ARCHITECTURE.md has the reasons.
+//! Checks which modules of the daemon and which commands of `cli` may import each other. The
+//! compiler enforces this only between crates. ARCHITECTURE.md has the reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,7 @@ fn modules(directory: &str) -> Vec<(Vec<String>, String)> {
     files(".rs").into_iter().filter_map(module).collect()
 }
 
-/// Returns the first name of each path that follows `prefix`, also of those in braces.
+/// Returns the first segment of each path that follows `prefix`, including paths in braces.
 fn names_after(code: &str, prefix: &str) -> Vec<String> {
     let name = |text: &str| -> String {
         text.trim_start().chars().take_while(|it| it.is_alphanumeric() || *it == '_').collect()
@@ -28,7 +29,8 @@ fn names_after(code: &str, prefix: &str) -> Vec<String> {
     names.filter(|name| !name.is_empty()).collect()
 }
 
-/// Returns which of the modules in a directory import which others. `parent` is the directory's path in Rust.
+/// Returns which of the modules in a directory import which others. `parent` is the directory's
+/// path in Rust.
 fn graph(directory: &str, parent: &str) -> Graph {
     let mut graph = Graph::new();
     for (path, code) in

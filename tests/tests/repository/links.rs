@@ -1,4 +1,5 @@
-//! Links between the pages of the manual, as they are read in the repository. `./manual` checks those of the site.
+//! Checks the links between the manual's pages in the repository. `./manual` checks the links of
+//! the generated site.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

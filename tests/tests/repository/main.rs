@@ -1,4 +1,5 @@
-//! Rules for this repository, and the tests that are scripts.
+//! Checks on the repository itself (documents, dependencies, generated pages, compatibility with
+//! released versions), and wrappers for tests that are scripts.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -1,5 +1,6 @@
-//! Rules that one file of the code makes all files and directories, so that none gets its mode from a umask or a library, and that one
-//! removes all trees, so that no removal enters a mount.
+//! Checks that only one source file creates files and directories, so that none gets its mode from
+//! the umask or a library. Also checks that only one removes directory trees, so that no removal
+//! enters a mount.
 
 use std::path::Path;
 use std::process::Command;
@@ -38,7 +39,7 @@ fn only_one_file_removes_trees() {
     assert!(found.is_empty(), "use baton_files::remove instead:\n{}", found.join("\n"));
 }
 
-/// Returns each file of the product that has one of these texts, with that text.
+/// Returns each source file of the product that contains one of these texts, along with the text.
 fn uses_of(texts: &[&str], is_exempt: impl Fn(&str) -> bool) -> Vec<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let files =

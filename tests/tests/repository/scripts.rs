@@ -1,4 +1,5 @@
-//! Tests that are scripts: the integrations, each with the tools of its own world, and the fuzzer.
+//! Runs the tests that are scripts: the integrations, each with its ecosystem's tools, and the
+//! fuzzer.
 
 use std::process::{Command, Stdio};
 
@@ -10,7 +11,8 @@ const CI_TOOLS: [&str; 4] = ["java", "node", "npm", "python3"];
 const PUPPET_TOOLS: [&str; 6] =
     ["curl", "python3", "puppet", "puppet-lint", "metadata-json-lint", "rspec-puppet-init"];
 
-/// Runs a command line in the repository, if these programs are installed. `$0` is the program under test.
+/// Runs a command line in the repository, if the `needed` commands are installed. `$0` is the
+/// binary under test.
 fn assert_passes(needed: &[&str], line: &str) {
     if !needed.iter().all(|name| find_installed(name).is_some()) {
         return;

@@ -1,4 +1,5 @@
-//! The subjects of `./check`: each test has exactly one, and a release waits for all their shards.
+//! A subject is a named set of tests that `./check` can run, as defined in `tests/subjects`. Each
+//! test must belong to exactly one, and the release workflow must wait for all of their CI shards.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ pub fn read_file(path: &str) -> String {
 pub struct TestSubject {
     pub name: String,
     shard: u8,
-    /// Each program with a beginning of the names of its tests.
+    /// Pairs of a test binary and a prefix of test names.
     tests: Vec<(String, String)>,
 }
 
@@ -37,7 +38,7 @@ pub fn subjects() -> Vec<TestSubject> {
         .collect()
 }
 
-/// Returns the program and the name of each test that is no unit test.
+/// Returns the test binary and the name of each integration test.
 fn tests() -> Vec<(String, String)> {
     let mut found = Vec::new();
     for (path, source) in files(".rs") {

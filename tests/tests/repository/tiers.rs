@@ -1,4 +1,5 @@
-//! `.config/nextest.toml` chooses tests by their names, so a test that is renamed could leave its tier unnoticed.
+//! `.config/nextest.toml` assigns tests to tiers by name. These checks keep a renamed test from
+//! silently dropping out of its tier.
 
 use crate::files;
 

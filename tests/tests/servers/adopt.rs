@@ -1,4 +1,5 @@
-//! Services under systemd are adopted, updated and given back, by the commands of docs/reference/adopt.md.
+//! Adopts existing systemd services, deploys to them, and unadopts them, using the commands of
+//! docs/reference/adopt.md.
 
 use std::path::Path;
 use std::time::Instant;
@@ -11,8 +12,8 @@ use baton_tests::package::debian_package;
 
 const GUIDE: &str = include_str!("../../steps/adopt.txt");
 
-/// Third-party runtime of a service, and the service itself. It answers with its version and what its unit gives it, and
-/// keeps each order.
+/// A test service and its runtime. The service responds with its version and the settings that it
+/// gets from its unit, and records each POST request as an order.
 struct ShopService {
     /// Command that starts the service.
     command: &'static str,
@@ -56,7 +57,7 @@ process.on("SIGTERM", () => { server.close(); server.closeIdleConnections(); });
 "#,
 };
 
-/// Unit that the administrator wrote, before the command that starts the service.
+/// The admin's unit file, up to the command of `ExecStart=`.
 const UNIT: &str = "[Service]\nUser=shop\nWorkingDirectory=/srv/shop\nEnvironmentFile=/etc/shop.env\n\
     LimitNOFILE=4321\nPrivateTmp=yes\nRestart=always\n\
     [Install]\nWantedBy=multi-user.target\n[Service]\nExecStart=";
@@ -65,16 +66,16 @@ const UNIT: &str = "[Service]\nUser=shop\nWorkingDirectory=/srv/shop\nEnvironmen
 const TASK: &str =
     "\n[[task]]\nname = \"check\"\ncommand = [\"sh\", \"-c\", \"echo $COLOR task of $(id -un)\"]\n";
 
-/// Answer of a version of the service.
+/// Returns the expected response body of a version.
 fn expected_page(version: &str) -> String {
     format!("{version} shop blue SECRET=1 4321")
 }
 
-/// HAProxy as it was before baton came.
+/// The HAProxy configuration before baton is installed.
 const HAPROXY: &str = "\nfrontend public\n    bind :80\n    default_backend shop\n\
     backend shop\n    server web1 web1:8080 check\n    server web2 web2:8080 check\n";
 
-/// Prepares servers as they were before baton came, and forms a mesh from one shell on `web1`.
+/// Sets up servers that run the service without baton, then forms a mesh from one shell on `web1`.
 fn set_up(lab: &Lab, shop: &ShopService, package: &Path) {
     for server in ["web1", "web2"].map(|name| &lab[name]) {
         server.put_file(&format!("/srv/shop/{}", shop.file), shop.source);
@@ -98,7 +99,7 @@ fn set_up(lab: &Lab, shop: &ShopService, package: &Path) {
     lab["web1"].shell("baton group set web --min-healthy 2s").assert_code(0);
 }
 
-/// Returns what a server's own service answers.
+/// Fetches the page from the server itself, bypassing the balancer.
 fn local_page(server: &LabServer) -> String {
     server.shell("curl --silent --fail http://127.0.0.1:8080/").stdout
 }
@@ -209,7 +210,7 @@ fn follow_the_guide(shop: &ShopService) {
     );
 }
 
-/// A server that was off serves the version of the last rollout again, and HAProxy sends requests to it.
+/// Waits until both servers serve v1 again after a restart, and HAProxy sends requests to both.
 fn wait_until_both_serve_v1(lab: &Lab) {
     for server in ["web1", "web2"].map(|name| &lab[name]) {
         wait("the installed version", || (local_page(server) == expected_page("v1")).then_some(()));
@@ -230,7 +231,8 @@ fn states_in_haproxy(lab: &Lab) -> Vec<String> {
     servers.map(state).collect()
 }
 
-/// Each unit works as before the adoption, with the files of the last release.
+/// Removes baton, and checks that each unit works as before the adoption, with the files of the
+/// last release.
 fn check_units_work_without_baton(lab: &Lab) {
     for server in ["web1", "web2"].map(|name| &lab[name]) {
         server

@@ -1,4 +1,4 @@
-//! The playbooks in the README of the Ansible collection, word for word, on three new servers.
+//! Runs the playbooks of the Ansible collection's README verbatim on three new servers.
 
 use std::path::Path;
 use std::process::Command;
@@ -172,7 +172,7 @@ fn role_writes_every_table_of_the_configuration() {
     assert!(text.contains("200 Mbit/s") && !text.contains("None"), "{text}");
 }
 
-/// This machine, from which Ansible reaches the servers over ssh.
+/// The Ansible control node: the machine that runs the test, and reaches the servers over ssh.
 pub(crate) struct AnsibleController<'a> {
     pub(crate) lab: &'a Lab,
     /// Directory of the playbooks.
@@ -181,7 +181,8 @@ pub(crate) struct AnsibleController<'a> {
 }
 
 impl AnsibleController<'_> {
-    /// Writes the files of the README, those that it expects, and the addresses of the servers.
+    /// Writes the README's playbooks, the files that they refer to, and an inventory with the
+    /// servers' addresses.
     pub(crate) fn prepare(&self, package: &Path) {
         for block in README.split("```yaml\n# ").skip(1) {
             let (name, text) = block.split_once('\n').unwrap();
@@ -217,7 +218,7 @@ impl AnsibleController<'_> {
         std::fs::write(path, text).unwrap();
     }
 
-    /// Runs a playbook, and returns what Ansible prints.
+    /// Returns Ansible's standard output.
     #[track_caller]
     pub(crate) fn run_playbook(&self, arguments: &[&str]) -> String {
         let mut command = Command::new(SCRIPT);

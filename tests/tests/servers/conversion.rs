@@ -1,4 +1,5 @@
-//! From adopted units to those of baton, and back.
+//! `baton group convert`, which replaces adopted units with units that baton generates, and
+//! `--back`, which undoes that.
 
 use baton_tests::lab::laptop::LAPTOP;
 
@@ -7,7 +8,8 @@ use crate::groups::run_on_laptop;
 
 const COMMON_UNIT: &str = "[Install]\nWantedBy=multi-user.target\n[Service]\nUser=shop\nWorkingDirectory=/srv/shop\nEnvironmentFile=/etc/shop.env\n";
 
-/// Service that answers with what must stay. While `/etc/picky` exists, it does not start in another unit.
+/// Service that responds with everything that a conversion must preserve. While `/etc/picky`
+/// exists, it fails to start in a generated unit.
 const SHOP: &str = r#"
 const fs = require("fs"), { PORT, SECRET, COLOUR, BATON_GROUP } = process.env;
 if (BATON_GROUP && fs.existsSync("/etc/picky")) process.exit(1);

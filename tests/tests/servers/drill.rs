@@ -1,4 +1,8 @@
-//! A short drill, and a fault on purpose for each of its rules.
+//! Tests of the `drill` binary, which runs random operations and faults against a mesh and checks
+//! rules such as "served" and "kept".
+//!
+//! One short drill must pass. Each other test violates one rule on purpose, and the drill must
+//! report it.
 
 use std::process::Command;
 
@@ -14,7 +18,8 @@ fn run_drill(prepare: impl FnOnce(&mut Command, &std::path::Path)) -> Option<Exi
     Some(run(&mut command))
 }
 
-/// Runs steps on one server that is its own balancer, and asserts that the drill fails with these words.
+/// Runs steps on one server that is its own balancer, and asserts that the drill fails with the
+/// expected text.
 #[track_caller]
 fn assert_drill_fails(steps: &[Value], expected: &str) {
     let setup = json!({"kind": "process", "servers": 1, "front": "nginx", "balancers": ["web1"], "released": false, "default_pace": false});
@@ -29,7 +34,8 @@ fn assert_drill_fails(steps: &[Value], expected: &str) {
     assert!(output.contains(expected) && output.contains("laptop$ baton init acme"), "{output}");
 }
 
-/// Returns the step after which the laptop's baton answers a command with a text, and does nothing.
+/// Returns a step that fakes a baton subcommand on the laptop: it prints `text` and does nothing
+/// else.
 fn fake_command(command: &str, text: &str) -> Value {
     let script = format!(
         r#"[ "$1" = {command} ] && [ "$2" != -o ] && echo {text} || exec /usr/bin/baton "$@""#

@@ -1,4 +1,5 @@
-//! The setup from a server, word for word, on three new servers. The guide to canaries continues from there.
+//! Follows the steps of "Setup from a server" verbatim on three new servers, and then the canary
+//! guide.
 
 use std::time::Instant;
 
@@ -10,7 +11,7 @@ use baton_tests::package::debian_package;
 const SETUP: &str = include_str!("../../steps/setup.txt");
 const CANARY_GUIDE: &str = include_str!("../../steps/canary.txt");
 
-/// Most commands that the setup may take.
+/// Maximum number of commands in the setup.
 const COMMANDS_MAX: usize = 12;
 
 /// Web service on gunicorn that answers with its version.
@@ -53,7 +54,8 @@ fn setup_from_a_server_deploys_and_rolls_back_without_a_failed_request() {
     assert_eq!(served.failed, 0, "{served:?}");
 }
 
-/// Follows the guide to canaries, and counts how many of 200 requests the new version answers in each stage.
+/// Follows the guide to canaries, and counts how many of 200 requests the new version answers in
+/// each stage.
 fn follow_canary_guide(lab: &Lab) {
     lab["web1"].shell("baton group set web --min-healthy 2s").assert_code(0);
     lab["web1"].put_file("/root/build/VERSION", "v3");
@@ -68,16 +70,16 @@ fn follow_canary_guide(lab: &Lab) {
             counts.push(pages.stdout.matches("v3").count());
         }
     }
-    // The visitors take turns with these requests, so that the share is not exact.
+    // The background load interleaves with these requests, so the share is not exact.
     assert!(matches!(counts[..], [1..=25, 200]), "{counts:?}");
 }
 
-/// Somebody who does what the guide says, and nothing else.
+/// Simulates an admin who does exactly what the guide says.
 struct GuideReader<'a> {
     lab: &'a Lab,
-    /// Visitors of the website, from the moment that HAProxy knows the first deployment.
+    /// Background load, which starts once HAProxy has a backend for the first deployment.
     client: Option<LoadClient>,
-    /// Version that was served after each command, from then on.
+    /// The version that was served after each command since the load started.
     served: Vec<String>,
 }
 
@@ -105,7 +107,8 @@ impl GuideReader<'_> {
         }
     }
 
-    /// Asks for the version that the balancer serves, and starts the visitors.
+    /// Records the version that the balancer serves, and starts the background load if it is not
+    /// running.
     fn record_served_version(&mut self, command: &str) {
         let balancer = &self.lab["lb1"];
         // Each of the two servers answers in turn.

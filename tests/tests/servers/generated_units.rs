@@ -1,4 +1,4 @@
-//! Services without a unit of their own: baton writes one, with a user, settings and secrets.
+//! Services that have no systemd unit yet. baton generates one, with a user, settings and secrets.
 
 use std::time::Instant;
 
@@ -11,7 +11,8 @@ const BALANCERS: &str = include_str!("../../steps/balancers.txt");
 const OPERATION: &str = include_str!("../../steps/operation.txt");
 const SETTINGS_GUIDE: &str = include_str!("../../steps/settings.txt");
 
-/// Web service that answers with its user, the last letter of each secret, and whether it can see the daemon's files.
+/// Web service that answers with its user, the last letter of each secret, and whether it can see
+/// the daemon's files.
 const SHOP: &str = r#"
 import os, pwd
 SEES = [pwd.getpwuid(os.getuid()).pw_name, os.environ["STRIPE_KEY"][-1], os.environ["FROM_COMMAND"][-1],
@@ -29,7 +30,8 @@ const RELEASE: &str = "service = \"shop\"\n\
     [ready]\nhttp = \"http://127.0.0.1:${port}/\"\n\
     [[task]]\nname = \"check\"\ncommand = [\"python3\", \"-c\", \"import shop; print('sees', *shop.SEES)\"]\n";
 
-/// Repository whose build writes its place, its user and what it can read of the server into a file. The service shows the file.
+/// Repository whose build records its working directory, its user, and the server's files that it
+/// can read. The service serves that record.
 const REPOSITORY: &str = r#"
 service = "shop"
 [build]
@@ -47,8 +49,8 @@ const COMMIT: &str = "git init --quiet --initial-branch=main && git add . && \
 const SETTINGS: &str = "[groups.web]\nvars = { port = \"8080\" }\nenv_file = \"/etc/shop.env\"\n\
     env_command = [\"cat\", \"/etc/vault\"]\ncredentials = { tls-key = \"/etc/shop.key\" }\n";
 
-/// Finds the secrets anywhere but in their sources, and in memory while the service runs. The pattern does not match
-/// itself.
+/// Lists every file, command line and unit property that contains a secret. The pattern is written
+/// so that it does not match itself.
 const FIND_SECRETS: &str = "find / -xdev -type f -exec grep -lE 's3cr[3]t' {} +; \
     grep -lE 's3cr[3]t' /proc/[0-9]*/cmdline; systemctl show '*' | grep -E 's3cr[3]t'";
 
@@ -94,7 +96,7 @@ fn service_gets_a_user_and_secrets_and_rotating_a_secret_fails_no_request() {
     step("a command has run in its environment");
 
     let client = LoadClient::browse((balancer.address, 80).into(), 50);
-    // The service is older than its balancer.
+    // The service was started before its balancer was added.
     balancer.wait_for(
         "baton status | grep -F 'web1 (FORWARDED_ALLOW_IPS), web2 (FORWARDED_ALLOW_IPS)'",
     );
@@ -193,7 +195,7 @@ fn deploy_builds(server: &LabServer) {
     assert_eq!(server.shell("baton release list | grep --count ^shop").stdout, "1\n");
 }
 
-/// Returns what a server's own service answers.
+/// Fetches the page from the server itself, bypassing the balancer.
 fn local_page(server: &LabServer) -> String {
     server.shell("curl --silent --fail http://127.0.0.1:8080/").stdout
 }

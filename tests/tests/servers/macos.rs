@@ -1,4 +1,4 @@
-//! The program for macOS, as far as Linux can try it.
+//! The macOS build of baton, as far as it can be tested on Linux.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! Tests on booted servers, whose services run under systemd. Each test has servers of its own.
+//! End-to-end tests on booted servers, whose services run under systemd. Each test boots its own
+//! set of servers, called a `Lab`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -1,4 +1,5 @@
-//! Maintenance of booted servers behind HAProxy, and of the witness, under load. A gate measures that load.
+//! Maintenance with `baton guard` under load, on servers behind HAProxy and on the witness. A
+//! Prometheus gate measures the load.
 
 use std::path::Path;
 
@@ -26,8 +27,8 @@ const FRONTEND: &str = "\nfrontend public\n    bind :80\n    default_backend web
 /// Unit that the package's timer starts.
 const REBOOT_UNIT: &str = include_str!("../../../packaging/baton-reboot.service");
 
-/// Installs version 1 of a package `nginx`, and offers version 2 to apt. Each version records the answer of the server's health
-/// check during its installation.
+/// Installs version 1 of a dummy package `nginx`, and offers version 2 to apt. While it is
+/// installed, each version records the status of the server's health check.
 const OFFER_UPGRADE: &str = r#"set -e
 dpkg --purge nginx-light libnginx-mod-http-echo nginx nginx-common
 mkdir -p /srv/packages/nginx/DEBIAN && cd /srv/packages
@@ -42,7 +43,7 @@ dpkg --install 1.deb
 echo 'deb [trusted=yes] file:/srv/packages ./' >/etc/apt/sources.list
 apt-get update"#;
 
-/// Time at which a command under guard began and ended, in seconds.
+/// Start and end of a guarded command, in seconds since the epoch.
 type Span = (f64, f64);
 
 fn set_up(lab: &Lab) {
@@ -61,7 +62,7 @@ fn set_up(lab: &Lab) {
     lab["web1"].shell("baton deploy /root/build -g web --version v1").assert_code(0);
     lab["lb1"].shell("cat /tmp/web.cfg >>/etc/haproxy/haproxy.cfg").assert_code(0);
     lab["lb1"].shell("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg").assert_code(0);
-    // The witness gives an order while both other servers reboot.
+    // The witness needs a key, because it submits a command while both other servers reboot.
     let key = lab["web1"].shell("baton key new lb1 --group web").assert_code(0).stdout;
     lab["lb1"].put_file("/root/key", key);
     lab["lb1"].shell("baton key use </root/key").assert_code(0);
@@ -100,7 +101,8 @@ fn add_gate(lab: &Lab, prometheus: &Path) {
     balancer.wait_for("baton status | grep '3 connected' && baton plan v1 -g web");
 }
 
-/// Upgrades a package, takes a server out by hand, and returns one whose command has failed.
+/// Upgrades a package, drains a server by hand, and brings back a server whose guarded command has
+/// failed.
 fn follow_maintenance_guide(lab: &Lab) {
     let (web1, web2) = (&lab["web1"], &lab["web2"]);
     let health = || web2.output("curl -s -o /dev/null -w '%{http_code}' localhost:7401/web");
@@ -143,7 +145,8 @@ fn check_concurrent_guards_do_not_overlap(lab: &Lab) {
     assert_eq!(served.failed, 0, "{served:?}");
 }
 
-/// Both servers need a reboot while a rollout restarts their services. A person orders one, and the timer the other.
+/// Both servers need a reboot while a rollout restarts their services. An admin requests one
+/// reboot, and the timer's unit requests the other.
 fn check_reboots_during_rollout(lab: &Lab) {
     let servers = ["web1", "web2"].map(|name| &lab[name]);
     let boots = || servers.map(LabServer::boot_id);

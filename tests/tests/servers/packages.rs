@@ -6,7 +6,7 @@ use baton_tests::lab::{Lab, LabImage, LabServer};
 
 const GUIDE: &str = include_str!("../../steps/install.txt");
 
-/// Release whose service answers with its argument, in which systemd must not see a variable.
+/// Release whose service responds with its argument, `$HOME`, which systemd must not expand.
 const RELEASE: &str = r#"
 service = "shop"
 [run]
@@ -15,11 +15,12 @@ command = ["sh", "-c", 'mkdir /tmp/$$ && printf %s "$0" >/tmp/$$/index.html && e
 http = "http://127.0.0.1:${port}/"
 "#;
 
-/// Makes RPM's database say that it has installed the system.
+/// Registers a dummy systemd package in RPM's database, so that the server looks like an RPM-based
+/// system.
 pub const FAKE_RPM_SYSTEM: &str = r"printf 'Name: systemd\nVersion: 239\nRelease: 1\nSummary: -\nLicense: -\nProvides: glibc = 9, /bin/sh\n%%description\n%%files\n' >spec &&
 rpmbuild --quiet -bb spec && rpm --install rpmbuild/RPMS/*/systemd-*.rpm";
 
-/// Makes systemd name the version that Red Hat 8 has.
+/// A `systemctl` wrapper that reports the systemd version of Red Hat 8.
 const OLDER_SYSTEMD: &str =
     "#!/bin/sh\n[ \"$1\" != --version ] || exec echo systemd 239\nexec /bin/systemctl \"$@\"\n";
 
@@ -28,7 +29,8 @@ const DAEMON_CHECKSUM: &str = "cksum </proc/$(systemctl show --value -p MainPID 
 const SERVICE_PID: &str =
     "systemctl is-active baton-web && systemctl show --value -p MainPID baton-web";
 
-/// Writes the files of a release into `/root`, and those of a later build into `/root/new`. The program itself is in no search path.
+/// Builds baton's packages into `/root`, and those of a later revision into `/root/new`. The binary
+/// itself is not in `PATH`.
 fn build_packages(server: &LabServer) {
     server.copy_file(baton(), "/opt/baton");
     server.output(
@@ -163,7 +165,8 @@ fn needrestart_restarts_no_service_that_baton_deploys() {
     };
     let before = processes();
 
-    // An update replaces the program of all three. Ubuntu then runs needrestart in this mode.
+    // Simulates an update that replaces the binary of all three services. Ubuntu then runs
+    // needrestart in this mode.
     let output = web
         .output("cp /bin/busybox /bin/new && mv /bin/new /bin/busybox && needrestart -l -r a 2>&1");
     let after = processes();

@@ -1,4 +1,5 @@
-//! The list of problems, as a person at a laptop and a chat get it.
+//! Problem reporting: what `baton status` and `baton doctor` show on a laptop, and which
+//! notifications a chat receives.
 
 use std::time::Instant;
 
@@ -18,7 +19,7 @@ name = "mail"
 command = ["sh", "-c", "while [ ! -e /srv/poison ]; do sleep 1; done; sleep 35; [ -e /srv/poison ] || exec sleep inf; exit 1"]
 "#;
 
-/// Service that refuses a name which it does not know, as Django does.
+/// Service that rejects an unknown host name, as Django does.
 const SHOP: &str = r#"
 const version = require("fs").readFileSync("VERSION", "utf8");
 require("http").createServer((request, answer) => {
@@ -110,7 +111,8 @@ impl Shop {
             .count()
     }
 
-    /// Waits until the chat and the server `server` name a problem. Runs its first fix as it is printed, and returns the output.
+    /// Waits until the chat reports a problem, and finds it in `baton status` on the server
+    /// `server`. Then runs the first suggested fix verbatim, and returns its output.
     fn run_suggested_fix(&self, server: &str, expected: &str) -> String {
         let started = Instant::now();
         wait_until(180, expected, || self.count_notifications("problem", expected) > 0);
@@ -235,7 +237,7 @@ fn nginx_fault_is_a_problem_but_deployments_and_guarded_reboots_are_not() {
     );
     shop.wait_until_healthy();
 
-    // Notifications come in their order, so any earlier one is there before this one.
+    // Notifications arrive in order, so any earlier notification has arrived before this one.
     wait_until(60, "nginx's line in the logs", || {
         run_on_laptop(
             &shop.lab,

@@ -51,7 +51,7 @@ fn one_command_sets_up_three_servers_and_doctor_reports_later_faults() {
     assert_ne!(web1.shell("ls /var/lib/baton/root.key").code, 0, "nothing was changed");
     web1.shell("mv known .ssh/known_hosts").assert_code(0);
 
-    // Settings of the first server are not for the others, and theirs are kept.
+    // The first server's settings must not be copied to the others, which keep their own.
     web1.shell("echo 'zone = \"rack-1\"' >>/etc/baton/node.toml").assert_code(0);
     lb1.put_file("/etc/baton/node.toml", "zone = \"rack-2\"\n");
     web1.put_file("/root/hosts.ini", "[web]\nweb1\n");
@@ -120,7 +120,8 @@ fn one_command_sets_up_three_servers_and_doctor_reports_later_faults() {
     lb1.shell("systemctl start baton").assert_code(0);
     wait("all is well again", || (web1.shell("baton doctor").code == 0).then_some(()));
 
-    // People can act while the founding server is down, but not on the balancer.
+    // While the founding server is down, admins can submit commands on another member, but not on
+    // the balancer.
     web1.shell("systemctl stop baton").assert_code(0);
     let set_command = "baton group set web --min-healthy 2s";
     wait("another leader", || (web2.shell(set_command).code == 0).then_some(()));

@@ -1,4 +1,5 @@
-//! The way of a release from server to server, as their network interfaces count it.
+//! Distribution of a release between servers, measured by the byte counters of their network
+//! interfaces.
 
 use baton_tests::lab::Lab;
 

@@ -1,4 +1,5 @@
-//! The guides to two instances side by side, rolling and blue-green, word for word, with gunicorn on booted servers.
+//! Follows the guides to side-by-side instances, rolling and blue-green deployments verbatim, with
+//! gunicorn.
 
 use baton_tests::client::LoadClient;
 use baton_tests::guide::{GuideStep, first_steps, steps};
@@ -55,7 +56,8 @@ fn start(names: &[&str]) -> Option<Lab> {
     Some(lab)
 }
 
-/// Follows instructions that add a second slot. A person types the next command when the daemon has started.
+/// Follows the steps that add a second slot. Like an admin, it waits for the daemon to start before
+/// it runs the next command.
 fn add_slots(lab: &Lab, section: &str) {
     for step in steps(SIDE_BY_SIDE, section) {
         step.follow(lab, 0);

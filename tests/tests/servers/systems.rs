@@ -1,4 +1,5 @@
-//! Real servers with systemd: rebooted, powered off, disconnected, behind a balancer, and in one mesh.
+//! Checks that the lab's servers behave like real ones: they reboot, lose power and network, serve
+//! behind a balancer, and form a mesh.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! `baton adopt` and `baton unadopt`: take over a service that runs already, and give it back.
+//! `baton adopt` and `baton unadopt`: bring an already running service under baton's control, and
+//! hand it back.
 
 mod remote_servers;
 
@@ -102,7 +103,7 @@ pub struct UnadoptArguments {
 /// Adopts the service, here and on the other servers.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let (first, others) = match &globals.laptop {
-        // With --ssh, that server logs in to the others.
+        // With `--ssh`, the named server logs in to the other servers itself.
         Some(laptop) if laptop.is_explicit => {
             return RelayedCommand::from_command_line()?.run(&laptop.connect_explicit()?).await;
         }
@@ -153,7 +154,6 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     Ok(exit)
 }
 
-/// Ends the adoption on this server.
 pub async fn unadopt(globals: &GlobalOptions, arguments: UnadoptArguments) -> CommandResult {
     let UnadoptArguments { group, last, config } = arguments;
     let group = group.resolve(&globals.client()).await?;

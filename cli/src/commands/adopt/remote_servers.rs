@@ -1,4 +1,4 @@
-//! Adoption on the other servers of a group, and at their balancer, over ssh.
+//! Repeats an adoption on the other servers of the group, and configures their balancer, over ssh.
 
 use baton_api::exit::CommandError;
 use baton_api::view::{MeshStatus, NodeView};
@@ -11,14 +11,15 @@ use crate::laptop::relay::RelayedCommand;
 use crate::ssh::{Input, SshSession};
 use crate::terminal::output::{confirm_default_yes, print_line};
 
-/// Configuration of HAProxy in the packages of all distributions.
+/// Path that the HAProxy packages of all distributions use.
 const HAPROXY_CONFIG: &str = "/etc/haproxy/haproxy.cfg";
 
-/// Script that succeeds beside nginx. Where HAProxy runs, too, that is the balancer.
+/// Shell command that succeeds if nginx runs and HAProxy does not. If both run, HAProxy is the
+/// balancer.
 const HAS_ONLY_NGINX: &str =
     "systemctl is-active --quiet nginx && ! systemctl is-active --quiet haproxy";
 
-/// Other servers that accept commands.
+/// Open ssh connections to the other servers and to the balancer.
 pub(super) struct RemoteServers {
     servers: Vec<SshSession>,
     balancer: Option<SshSession>,
@@ -39,7 +40,8 @@ impl RemoteServers {
         })
     }
 
-    /// Logs in to each server from a laptop. Also returns the first one, whose files become the first release.
+    /// Logs in to each server from a laptop. Returns the first server separately, because its files
+    /// become the first release.
     pub(super) fn connect_from_laptop(
         laptop: &Laptop,
         arguments: &Arguments,
@@ -51,7 +53,8 @@ impl RemoteServers {
             nodes.retain(|node| {
                 node.role == MemberRole::Member && Some(&node.name) != arguments.balancer.as_ref()
             });
-            // That server has a key for releases.
+            // Put the server that the laptop relays to first, because it has a key to sign
+            // releases.
             let entry_name = entry.run_json::<MeshStatus>("status", Input::Empty)?.node;
             nodes.sort_by_key(|it| Some(&it.name) != entry_name.as_ref());
             hosts.extend(nodes.into_iter().map(|it| it.name));
@@ -65,7 +68,8 @@ impl RemoteServers {
         Ok((first, Self { servers, balancer: arguments.balancer.as_ref().map(open).transpose()? }))
     }
 
-    /// Adopts the same service on each server. Then lets the balancer drain them.
+    /// Adopts the service on each server, and then offers to configure the balancer so that it
+    /// drains them.
     pub(super) fn adopt(&self, request: &AdoptOptions) -> Result<(), CommandError> {
         for server in &self.servers {
             run(server, &RelayedCommand::new(adopt_args(request)).shell_command())?;
@@ -96,7 +100,7 @@ impl RemoteServers {
     }
 }
 
-/// Returns the words that adopt the service on another server, with the same options.
+/// Returns the `baton` arguments that repeat `request` on another server.
 pub(super) fn adopt_args(request: &AdoptOptions) -> Vec<String> {
     let AdoptOptions {
         units,

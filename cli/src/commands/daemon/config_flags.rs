@@ -1,4 +1,4 @@
-//! Flags of `baton daemon` that override keys of the config file, one for each key.
+//! Generates one flag of `baton daemon` for each key of `node.toml`. A flag overrides the file.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use baton_base::collect::CollectTree as _;
 use baton_host::config::{ConfigKey, KEYS, ValueType};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
-/// Keys that every command has as an option of its own.
+/// These keys get no flag here, because they are global options of every command.
 const GLOBAL_KEYS: [&str; 2] = ["data_dir", "api_socket"];
 
 /// Value of each key that was given as a flag. Commas separate the items of a list.
@@ -14,7 +14,6 @@ const GLOBAL_KEYS: [&str; 2] = ["data_dir", "api_socket"];
 pub struct ConfigFlags(BTreeMap<&'static str, String>);
 
 impl ConfigFlags {
-    /// Returns the value for a key of the config.
     pub fn get(&self, key: &str) -> Option<String> {
         self.0.get(key).cloned()
     }
@@ -24,7 +23,8 @@ fn keys() -> impl Iterator<Item = &'static ConfigKey> {
     KEYS.iter().filter(|key| !GLOBAL_KEYS.contains(&key.name))
 }
 
-/// Returns whether the flag stands alone. That of a switch which is on by default takes a value.
+/// Returns whether a boolean key is a flag without a value. A key that defaults to `true` takes a
+/// value, so that it can be turned off.
 fn is_bare_flag(key: &ConfigKey) -> bool {
     key.default != Some("true")
 }

@@ -1,4 +1,5 @@
-//! Log of the daemon: text, JSON, or entries of journald with a priority and fields.
+//! Sets up the daemon's log output: text, JSON, or native journald entries with a priority and
+//! fields.
 
 use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal as _, Write, stderr};
@@ -14,7 +15,8 @@ use tracing_subscriber::registry::LookupSpan;
 
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
-/// Beginnings of targets as filters name them, and as the code that logs has them.
+/// Pairs of log target prefixes: the one that a `RUST_LOG` filter may use, and the actual module
+/// path.
 const TARGET_ALIASES: [(&str, &str); 8] = [
     ("baton_node::net", "baton_net"),
     ("baton_node::balancer", "baton_balancer"),
@@ -26,14 +28,16 @@ const TARGET_ALIASES: [(&str, &str); 8] = [
     ("baton_node::host::http_client", "baton_api::http_client"),
 ];
 
-/// Returns a filter in which `baton_node` also stands for the crates below that one.
+/// Extends a filter, so that its directives for `baton_node` also apply to the crates in
+/// `TARGET_ALIASES`.
 fn expand_aliases(filter: &str) -> String {
     let parts = |directive| {
         str::split_at(directive, directive.find(['[', '=']).unwrap_or(str::len(directive)))
     };
     let mut directives =
         Vec::from_iter(filter.split(',').map(parts).filter(|(target, _)| !target.is_empty()));
-    // Of two directives for one target, the later one counts. That must be the more exact one.
+    // Of two directives for the same target, the later one wins. Sorting puts the more specific one
+    // last.
     directives.sort_by_key(|(target, _)| target.len());
     let aliased = directives.iter().flat_map(|(target, rest)| {
         TARGET_ALIASES.iter().filter_map(move |(old, new)| {
@@ -44,7 +48,7 @@ fn expand_aliases(filter: &str) -> String {
     Vec::from_iter(aliased.chain([filter.to_owned()])).join(",")
 }
 
-/// Starts the log. `RUST_LOG` chooses what it contains.
+/// Installs the global subscriber, with the filter from `RUST_LOG`.
 pub fn start(format: LogFormat) {
     let filter = std::env::var(EnvFilter::DEFAULT_ENV).ok();
     let filter = filter.and_then(|directives| EnvFilter::try_new(expand_aliases(&directives)).ok());
@@ -60,11 +64,11 @@ pub fn start(format: LogFormat) {
     }
 }
 
-/// Socket to journald.
 struct JournalSocket(UnixDatagram);
 
 impl JournalSocket {
-    /// Returns the journal if the standard error leads there. The variable alone may be inherited.
+    /// Returns a socket to journald if standard error is connected to the journal. The device and
+    /// inode are compared, because `JOURNAL_STREAM` may be inherited from a parent process.
     fn for_stderr() -> Option<Self> {
         let stream = rustix::fs::fstat(stderr()).ok()?;
         let is_journal =
@@ -94,7 +98,8 @@ impl Write for &JournalSocket {
     }
 }
 
-/// Format of journald's native protocol. The message repeats the fields, because `journalctl` shows nothing else by default.
+/// Formats events in journald's native protocol. The message repeats the fields, because
+/// `journalctl` shows only the message by default.
 struct JournalFormatter;
 
 impl<S, N> FormatEvent<S, N> for JournalFormatter
@@ -133,7 +138,7 @@ where
     }
 }
 
-/// Lines `BATON_NAME=value`.
+/// Collects the fields of an event as `BATON_NAME=value` lines.
 struct JournalFields(String);
 
 impl Visit for JournalFields {
@@ -149,7 +154,8 @@ impl Visit for JournalFields {
     }
 }
 
-/// Removes line ends, after which the text of a peer would be a field of its own.
+/// Replaces control characters, so that text from a peer cannot inject a journal field with a
+/// newline.
 fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
@@ -158,7 +164,7 @@ fn one_line(text: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Returns whether a filter lets through a line of `debug` from the code for nginx, and one from the store.
+    /// Returns whether `filter` enables debug events of the nginx module, and of the store.
     fn enabled_targets(filter: &str) -> [bool; 2] {
         let log = tracing_subscriber::fmt().with_env_filter(expand_aliases(filter)).finish();
         tracing::subscriber::with_default(log, || {

@@ -1,4 +1,4 @@
-//! `baton daemon`: runs the daemon.
+//! `baton daemon`: loads the configuration, sets up logging, and runs the node.
 
 mod config_flags;
 mod logging;
@@ -42,7 +42,6 @@ pub struct Arguments {
     keys: ConfigFlags,
 }
 
-/// Reads the config and runs the node.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     if arguments.example_config {
         crate::terminal::output::print_line(&Config::example());
@@ -69,7 +68,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     ) = &result
     {
         eprint_line(&error.to_string());
-        // Not every daemon has a service manager that would start it again.
+        // Re-execute this binary, because the daemon may run without a service manager that would
+        // restart it.
         let mut args = std::env::args_os();
         let name = args.next().unwrap_or_default();
         return Err(CommandError::error(
@@ -82,7 +82,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     result.map_err(|error| CommandError {
         message: error.to_string(),
         exit: match error {
-            // This code keeps a service manager from restarting the daemon before a person has acted.
+            // This exit code stops the service manager from restarting the daemon until an admin
+            // has acted.
             DaemonError::Node(
                 NodeError::NoMesh
                 | NodeError::NoTokenFile(_)

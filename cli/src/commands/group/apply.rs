@@ -1,4 +1,4 @@
-//! `baton group apply`: gives a group the settings of a file.
+//! `baton group apply`: replaces the settings of a group with those in a file.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! Option `--builder` of `baton group create`: a server that builds the releases of a group, and need not run them.
+//! The `--builder` option of `baton group create` and `set`. A builder is a server that builds the
+//! releases of a group, and need not run them.
 
 use baton_api::exit::CommandError;
 use baton_base::id::{GroupName, KeyId, NodeName};
@@ -10,10 +11,11 @@ use crate::ssh::setup::server::replace_key;
 use crate::ssh::setup::{ServerSetup, SetupOptions};
 use crate::ssh::steps::{MeshHandle, SetupStep};
 
-/// Word that takes the builder from a group.
+/// Value of `--builder` that removes the group's builder.
 pub(super) const NO_BUILDER: &str = "none";
 
-/// Logs in to the builder, which is either a member of the mesh or a new machine. Changes nothing.
+/// Logs in to the builder, and changes nothing. Returns either the server, if it is a member of the
+/// mesh, or the connection to a new machine.
 pub(super) async fn log_in(
     globals: &GlobalOptions,
     mesh: &MeshHandle,
@@ -47,7 +49,8 @@ pub(super) async fn admit(
     Ok(ProvisionTarget { name: name.to_string(), access, needs_reload: false })
 }
 
-/// Lets the builder sign its releases, and deploy them to this group. It keeps the rights that it has.
+/// Gives the builder's key the rights to sign releases and to deploy them to `group`. The key keeps
+/// its other rights.
 pub(super) async fn authorize(
     globals: &GlobalOptions,
     mesh: &MeshHandle,
@@ -63,7 +66,8 @@ pub(super) async fn authorize(
                 });
             }
         }
-        // A daemon signs releases only if the file with its key says so.
+        // A daemon signs releases only if its key file grants that right, so the key must be
+        // replaced.
         (current_key, MeshHandle::Ssh(server)) => {
             let groups = current_key.map_or_else(Scope::nothing, |(_, rights)| rights.groups);
             let rights = Rights {

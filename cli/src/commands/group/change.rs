@@ -1,7 +1,8 @@
-//! Course of each change of a group, for `create`, `set` and `apply` alike.
+//! The steps of a group change that `create`, `set` and `apply` share.
 //!
-//! The machine at which the command is typed has the person's `ssh`. It asks for consent, prepares the servers, and cleans up in the end.
-//! In between, a server gives the order and waits for its effect.
+//! The machine on which the admin types the command has their ssh access. It asks for consent,
+//! provisions the servers, and cleans up at the end. In between, a server submits the change to the
+//! mesh and waits for it to take effect.
 
 use std::collections::BTreeSet;
 
@@ -38,17 +39,17 @@ pub struct ApprovalOptions {
     pub seen_generation: Option<u64>,
 }
 
-/// Origin of the new document.
+/// The subcommand that requests a change, which determines how the new document is built.
 pub enum ChangeSource {
-    /// `group create`, whose lists add.
+    /// `group create`, which adds to the lists of the document instead of replacing them.
     Create,
-    /// `group set`, with its policy and the paths that leave `persist`.
+    /// `group set`, with the policy change and the paths to remove from `persist`.
     Set(Box<PolicyChange>, BTreeSet<String>),
     /// `group apply`.
     File(Box<GroupDocument>),
 }
 
-/// Change that a person asks for.
+/// A change to a group, as the admin has requested it.
 pub struct GroupChange {
     pub group: GroupName,
     pub source: ChangeSource,
@@ -58,7 +59,7 @@ pub struct GroupChange {
     pub is_default_server_implied: bool,
 }
 
-/// Change beside the present document.
+/// The document before and after a change, with a preview of the change's effects.
 pub struct ChangeProposal {
     pub before: GroupDocument,
     pub after: GroupDocument,
@@ -80,7 +81,7 @@ impl GroupChange {
         matches!(self.source, ChangeSource::File(_))
     }
 
-    /// Returns the document that is to replace this one.
+    /// Returns the document that results from applying this change to `before`.
     pub fn apply_to(&self, before: &GroupDocument) -> Result<GroupDocument, CommandError> {
         let mut after = GroupDocument { generation: None, ..before.clone() };
         match &self.source {
@@ -102,7 +103,7 @@ impl GroupChange {
         Ok(after)
     }
 
-    /// Asks the mesh what the change would do.
+    /// Builds the new document, and asks the mesh for a preview of its effects.
     pub async fn propose(
         &self,
         mesh: &MeshHandle,
@@ -150,7 +151,7 @@ impl GroupChange {
         Ok(ChangeProposal { before, after, generation, preview })
     }
 
-    /// Makes the change. `report` runs on the server that has given the order.
+    /// Makes the change. `report` runs on the server that submits it.
     pub async fn run(
         mut self,
         globals: &GlobalOptions,
@@ -162,7 +163,8 @@ impl GroupChange {
             true => None,
             false => Some(self.provision(globals, mesh).await?),
         };
-        // A new server is compared with the lines of the mesh. A new group can have them only once it exists.
+        // A new server is checked against the config snippets that the mesh stores, so store them
+        // first. For a new group, that is possible only once the group exists.
         let (group, mut snippets) = (
             self.group.clone(),
             provisioned.as_mut().and_then(|provisioned| provisioned.snippets.take()),
@@ -188,7 +190,7 @@ impl GroupChange {
         let outcome = outcome.and_then(|exit| stored.map(|()| exit));
         match (provisioned, outcome.as_ref().map_or_else(|failed| failed.exit, |exit| *exit)) {
             (Some(provisioned), Exit::Done) => self.clean_up(globals, mesh, provisioned).await?,
-            // A repeated command no longer sees who has lost a role.
+            // Warn now, because a repeated command cannot tell which servers have lost a role.
             (Some(provisioned), Exit::Paused) => {
                 provisioned.warn_about_leftovers("to remove it afterwards")
             }
@@ -215,7 +217,8 @@ impl GroupChange {
     }
 }
 
-/// Returns as much of a document as the preparation of servers with baton 0.5 needs.
+/// Builds a partial document from the status of a mesh that runs baton 0.5, which has no documents.
+/// It is enough to provision the servers.
 fn legacy_document(group: &GroupName, view: Option<&GroupView>) -> DocumentView {
     let settings = view.map(|view| view.settings.clone()).unwrap_or_default();
     let names = |all: &BTreeSet<String>| {
@@ -236,7 +239,8 @@ fn legacy_document(group: &GroupName, view: Option<&GroupView>) -> DocumentView 
     DocumentView { exists: view.is_some(), generation: 0, document }
 }
 
-/// Refuses a front that the log would take, as the API builds one in several steps, but that a command cannot finish.
+/// Rejects frontend settings (balancers, domains, ports) that a command could not finish setting
+/// up. The mesh itself accepts them, because API clients configure a frontend in several steps.
 pub fn check_frontend(
     view: Option<&GroupView>,
     before: &GroupDocument,

@@ -1,4 +1,4 @@
-//! Words for the effect of a change, and the consent that it needs.
+//! Describes the effects of a group change, and decides whether the admin must confirm it.
 
 use baton_api::exit::CommandError;
 use baton_base::id::NodeName;
@@ -66,7 +66,9 @@ impl ChangeProposal {
 }
 
 impl GroupChange {
-    /// Shows a change that needs consent, and returns the state before the question. An option that names what goes is consent itself.
+    /// Prints the change if it needs confirmation, and returns the `ProvisionConfirmation` with
+    /// which the admin is asked later. Removing a domain or a path with an option needs no
+    /// confirmation, because the option names what is removed.
     pub fn agreement(
         &mut self,
         proposal: &ChangeProposal,

@@ -1,4 +1,5 @@
-//! `baton group convert`: replaces the adopted units of a group by units that baton writes.
+//! `baton group convert`: replaces the adopted systemd units of a group with units that baton
+//! generates, one server at a time.
 
 use std::path::Path;
 
@@ -154,14 +155,15 @@ pub async fn run(
     Ok(Exit::Done)
 }
 
-/// Returns the text of the `baton.toml` in this directory, unless that is the project of another service.
+/// Returns the text of the `baton.toml` in the current directory, unless it belongs to another
+/// service.
 fn read_project_file(service: Option<&str>) -> Option<String> {
     let text = std::fs::read_to_string(SERVICE_FILE).ok()?;
     let table: toml::Table = text.parse().ok()?;
     table.get("service").is_none_or(|named| named.as_str() == service).then_some(text)
 }
 
-/// Drops the lines about the permit that stand before a server's error.
+/// Strips the progress lines about the permit that precede a server's error message.
 fn without_progress(server: &str, failed: CommandError) -> CommandError {
     match failed.message.split_once("\nbaton: ") {
         Some((_, cause)) => {

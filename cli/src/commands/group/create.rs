@@ -1,4 +1,5 @@
-//! `baton group create`: defines a group in the mesh, so that no server needs a line for it.
+//! `baton group create`: defines a group in the mesh, so that the servers need no entry for it in
+//! their `node.toml`.
 
 use baton_api::exit::{CommandResult, Exit};
 use baton_api::view::GroupView;
@@ -67,7 +68,8 @@ async fn report(
     Ok(Exit::Done)
 }
 
-/// Names what a person does next with a group, whose command may have named paths of `persist`.
+/// Suggests what the admin should do next with the group. `has_paths` says whether the command has
+/// changed `persist`.
 pub fn next_step(view: &GroupView, has_paths: bool) -> Option<String> {
     let group = &view.name;
     if view.members == 0 {

@@ -1,7 +1,9 @@
 //! `baton group`: creates, shows, changes and removes groups.
 //!
-//! `create`, `set` and `apply` differ only in how they get the new document. `change` has their common course: `consent`, the preparation
-//! of `servers`, the `order`, and the `turns` of the servers.
+//! A group's document holds its settings, as `baton group show` prints them. `create`, `set` and
+//! `apply` differ only in how they build the new document. They then share the same steps: ask for
+//! consent, provision the servers, submit the document, and restart the servers that need it, one
+//! at a time.
 
 mod apply;
 mod builder;

@@ -1,4 +1,4 @@
-//! Options by which `group create` and `group set` edit the document of a group.
+//! The options of `group create` and `group set`, and how they edit the document of a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,7 +70,7 @@ pub struct DocumentOptions {
     cdn: Vec<OrNone<IpNetwork>>,
 }
 
-/// Value of an option; `None` for the word none.
+/// An option value, or `None` if the admin has written `none`.
 #[derive(Clone, Debug)]
 struct OrNone<T>(Option<T>);
 
@@ -88,7 +88,8 @@ fn parse_var(text: &str) -> Result<(String, String), String> {
 }
 
 impl DocumentOptions {
-    /// Returns the options that a file cannot hold.
+    /// Returns the options for `group apply`: only the site's files, which a document cannot
+    /// contain.
     pub fn for_apply(site: DomainOptions) -> Self {
         Self { site, ..Self::default() }
     }
@@ -97,18 +98,18 @@ impl DocumentOptions {
         values(&self.balancers)
     }
 
-    /// Whether `--balancer` has the word none.
+    /// Whether `--balancer none` was given.
     pub fn forgets_balancers(&self) -> bool {
         self.balancers.iter().any(|name| name.0.is_none())
     }
 
-    /// Whether the options may need a person's consent, or root on a server.
+    /// Whether these options may need the admin's consent, or root access to a server.
     pub fn affects_servers(&self) -> bool {
         !(self.servers.is_empty() && self.balancers.is_empty() && self.builder.is_none())
             || self.affects_provisioning()
     }
 
-    /// Whether they say something about the files that root writes on the servers.
+    /// Whether these options affect the files that provisioning writes on the servers.
     pub fn affects_provisioning(&self) -> bool {
         let values = [
             self.kind.is_some(),
@@ -124,7 +125,7 @@ impl DocumentOptions {
             || self.site.files.lines.is_given()
     }
 
-    /// Whether they name ports or paths.
+    /// Whether these options set ports or paths.
     pub fn affects_layout(&self) -> bool {
         self.port.is_some()
             || self.second_port.is_some()

@@ -1,4 +1,5 @@
-//! Work of root on the servers for a change of a group: the preparation before its order, and the cleanup after it.
+//! The part of a group change that needs root on the servers: provisioning before the change is
+//! submitted, and cleanup afterward.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,15 +29,15 @@ use crate::provision::snippets::{GroupSnippets, is_unreachable};
 use crate::ssh::steps::MeshHandle;
 use crate::terminal::output::eprint_line;
 
-/// Change to which a person has agreed.
+/// A change that the admin has confirmed, and for which the servers are provisioned.
 pub struct ProvisionedChange {
     proposal: ChangeProposal,
-    /// Lines that the mesh is to store.
+    /// Config snippets that are still to be stored in the mesh.
     pub snippets: Option<ConfigSnippets>,
 }
 
 impl ProvisionedChange {
-    /// Names the command that cleans up on each server that has lost a role.
+    /// For each server that has lost a role, prints the command that undoes its provisioning.
     pub fn warn_about_leftovers(&self, purpose: &'static str) {
         let group = &self.proposal.after.name;
         for name in self.proposal.servers_losing_roles() {
@@ -50,7 +51,7 @@ impl ProvisionedChange {
 }
 
 impl ChangeProposal {
-    /// Returns the servers that lose a role for which root has prepared them.
+    /// Returns the servers that lose a role for which they were provisioned.
     fn servers_losing_roles(&self) -> BTreeSet<NodeName> {
         let Self { before, after, preview, .. } = self;
         let mut former = &before.balancers - &after.balancers;
@@ -71,7 +72,7 @@ impl ChangeProposal {
         former
     }
 
-    /// Returns the servers that need more than baton itself.
+    /// Returns the servers that need provisioning, each with its roles in the group.
     fn roles(&self) -> BTreeMap<NodeName, GroupRole> {
         let (Self { before, after, preview, .. }, mut roles) =
             (self, BTreeMap::<NodeName, GroupRole>::new());
@@ -92,7 +93,7 @@ impl ChangeProposal {
         roles
     }
 
-    /// Returns those that answer, and still lack some of it.
+    /// Returns the reachable servers that need provisioning and are not provisioned yet.
     pub fn unprovisioned(&self, status: &MeshStatus) -> BTreeSet<NodeName> {
         self.roles()
             .into_keys()
@@ -104,7 +105,7 @@ impl ChangeProposal {
 }
 
 impl GroupChange {
-    /// Gets the person's consent, and prepares the servers.
+    /// Gets the admin's consent, and provisions the servers.
     pub async fn provision(
         &mut self,
         globals: &GlobalOptions,
@@ -112,7 +113,8 @@ impl GroupChange {
     ) -> Result<ProvisionedChange, CommandError> {
         let (snippets, status, group) =
             (self.options.site.files.lines.read()?, mesh.status().await?, &self.group.clone());
-        // A new machine gets its name only when it joins.
+        // Leave the builder out of the proposal, because a new machine gets its name only when it
+        // joins.
         let host = self.options.builder.take_if(|host| {
             host != builder::NO_BUILDER && self.approval.consent.should_provision()
         });
@@ -183,7 +185,8 @@ impl GroupChange {
                 _ => source.stored().await?,
             };
         }
-        // Ansible and the like run this command on a server, which has no login on the others.
+        // Skip servers that are provisioned already, if possible. Tools such as Ansible run this
+        // command on a server that cannot log in to the others.
         let must_reprovision = globals.laptop.is_some()
             || self.options.kind.is_some()
             || self.options.outer.is_any_set()
@@ -252,7 +255,8 @@ impl GroupChange {
         Ok(ProvisionedChange { proposal, snippets })
     }
 
-    /// Refuses a `group create` by which a second project would change the group of the first one, so that its domain shows that one.
+    /// Rejects a `group create` from one project that would change the site of another project's
+    /// group. The domain of the first project would then show the other one.
     fn check_project(
         &self,
         ChangeProposal { before, after, .. }: &ChangeProposal,
@@ -274,9 +278,11 @@ impl GroupChange {
         })
     }
 
-    /// Returns whether the command names the first balancers of a group, and no site could lead from there to the group.
+    /// Returns whether to imply `--default-server`: the command adds the group's first balancers,
+    /// and they have no site that could route to the group.
     ///
-    /// A later balancer gets no site unasked, because the site of a person on the earlier ones may close paths.
+    /// A balancer that is added later never gets a site implicitly, because the admin's own site on
+    /// the earlier balancers may block some paths.
     fn needs_default_site(
         &self,
         ChangeProposal { after, preview, .. }: &ChangeProposal,
@@ -296,7 +302,7 @@ impl GroupChange {
             && status.level.as_ref().is_some_and(|level| Level(level.mesh) >= Level::SIXTH)
     }
 
-    /// Returns the servers whose preparation the command is about, each with those of its roles.
+    /// Returns the servers that this command must provision, each with the affected roles.
     fn affected_roles(
         &self,
         proposal: &ChangeProposal,
@@ -328,7 +334,8 @@ impl GroupChange {
             let is_off = status
                 .group(&self.group)
                 .is_some_and(|view| view.front.off.contains(&name.to_string()));
-            // A silent balancer may still have users, who must not miss a domain.
+            // An unreachable balancer may still serve visitors, so it must not be left without a
+            // domain.
             let is_skipped = is_unreachable && (is_off || !role.has_domains);
             if is_skipped {
                 eprint_line(&format!(
@@ -364,7 +371,8 @@ impl GroupChange {
         Ok(servers)
     }
 
-    /// Closes the port that a site has given up, and undoes the preparation for the roles that servers have lost.
+    /// Closes the old port of a site that has moved, and undoes the provisioning for roles that
+    /// servers have lost.
     pub async fn clean_up(
         &self,
         globals: &GlobalOptions,

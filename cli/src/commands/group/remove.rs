@@ -20,10 +20,10 @@ use crate::provision::snippets::local_setups;
 use crate::ssh::steps::MeshHandle;
 use crate::terminal::output::{confirm_explicitly, print_done};
 
-/// Time for which the command waits for the servers. A service has 10 s to end by default, and each of its workers too.
+/// How long to wait for the servers to stop the service. By default, a service has 10 s to exit,
+/// and so has each of its workers.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause between two looks at the servers.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Remove a group, and stop its service on all its servers at once.
@@ -41,7 +41,7 @@ pub struct Arguments {
     yes: bool,
 }
 
-/// Removes a group from the mesh, and then from its servers.
+/// Removes the group from the mesh, and then undoes its provisioning on the servers.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     if relay::is_relayed() || (globals.laptop.is_none() && !is_system_node(globals)) {
         return remove_from_mesh(globals, arguments).await;
@@ -132,7 +132,8 @@ async fn remove_from_mesh(
     Ok(Exit::Done)
 }
 
-/// Waits for the servers that answer, and returns those that have not stopped the service.
+/// Waits until all reachable servers have stopped the service. Returns the servers that have not
+/// stopped it.
 pub async fn await_stopped(
     client: &ApiClient,
     group: &GroupName,
@@ -142,7 +143,7 @@ pub async fn await_stopped(
         let mut status = match client.status().await {
             Ok(status) => status,
             Err(failed) if Instant::now() >= deadline => return Err(failed),
-            // The daemon here starts again without a group that the mesh had defined.
+            // The local daemon restarts when one of its groups is removed from the mesh.
             Err(_) => {
                 sleep(POLL_INTERVAL).await;
                 continue;

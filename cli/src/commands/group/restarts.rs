@@ -1,4 +1,8 @@
-//! Restarts by which servers take a new port, or leave their group. The log and the servers tell what is left, so a repeated command goes on.
+//! Restarts servers one at a time after a group change, so that they move to a new port or leave
+//! the group.
+//!
+//! The remaining work is derived from the cluster state and from the servers, so repeating an
+//! interrupted command resumes it.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -23,16 +27,18 @@ use crate::provision::servers::RELOAD_PAUSE;
 use crate::provision::settings::{POLL_INTERVAL, fetch_group};
 use crate::terminal::output::eprint_line;
 
-/// Time for the daemons to take a port for an idle slot, and for the balancers to follow.
+/// How long the daemons may take to move their idle slots to a new port, and the balancers to
+/// follow.
 const ADJUST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Time for a daemon to start anew, and for an election.
+/// Long enough for a daemon to restart, and for an election.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Longest wait for a restart, as with `baton restart`.
+/// The same as the default timeout of `baton restart`.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Lets each server take the turn that the group's document still needs. Returns the lines for a person.
+/// Restarts each server that does not match the group's document yet. Returns the messages for the
+/// admin.
 pub async fn restart_servers(
     globals: &GlobalOptions,
     ChangeProposal { before, after, preview, .. }: &ChangeProposal,
@@ -44,7 +50,7 @@ pub async fn restart_servers(
     if !is_same && !has_moved && preview.restarts.is_empty() && preview.leaves.is_empty() {
         return Ok(lines);
     }
-    // Without a difference, the order has asked no server.
+    // If the document is unchanged, the preview has not queried the servers, so query them now.
     let first = if is_same { remaining_work(globals, group).await? } else { preview.clone() };
     if first.restarts.is_empty() && first.leaves.is_empty() && first.adjusts.is_empty() {
         return Ok(lines);
@@ -61,7 +67,7 @@ pub async fn restart_servers(
                 &format!("{server} has restarted, and has not followed: baton doctor"),
             ));
         }
-        // A restart of the whole group would also bring the variables that a person has deferred.
+        // Restarting the whole group would also apply the variables that an admin has deferred.
         let is_whole = left.leaves.is_empty()
             && left.restarts.len() == view.counted
             && view.settings.pending.is_empty();
@@ -101,7 +107,8 @@ pub async fn restart_servers(
     Ok(lines)
 }
 
-/// Waits for the daemons that start anew without the group. Until then, `baton status` would miss them.
+/// Waits for the daemons that restart after leaving the group. Until they are back, `baton status`
+/// would report them as unreachable.
 async fn await_reloads(globals: &GlobalOptions, servers: &BTreeSet<NodeName>) {
     sleep(RELOAD_PAUSE).await;
     let (start, is_any_unreachable) = (Instant::now(), |unreachable: Vec<String>| {
@@ -129,7 +136,7 @@ fn unfinished_error(group: &GroupName, reason: &str) -> CommandError {
     }
 }
 
-/// Returns what the present document still asks of the servers.
+/// Returns the work that the servers must still do to match the current document.
 async fn remaining_work(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -138,7 +145,8 @@ async fn remaining_work(
     globals.client().replace_document(group, &DocumentRequest::preview(document, generation)).await
 }
 
-/// Returns that once the idle slots and the balancers have followed. Daemons start anew meanwhile, also the one here.
+/// Waits until the idle slots and the balancers match the document, and returns the remaining work.
+/// Errors are retried, because the daemons restart meanwhile, including the local one.
 async fn await_adjusted(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -149,7 +157,7 @@ async fn await_adjusted(
         let is_late = start.elapsed() > ADJUST_TIMEOUT;
         let blocker = match remaining_work(globals, group).await {
             Ok(left) if left.adjusts.is_empty() && left.silent.is_subset(unreachable) => {
-                // The restart itself names a lasting obstacle.
+                // If a blocker persists, go on anyway: the restart reports it.
                 let plan = fetch(&globals.client(), group, None).await;
                 let is_alone =
                     fetch_group(globals, group).await.is_ok_and(|view| view.limit.is_none());
@@ -176,7 +184,8 @@ async fn await_adjusted(
     }
 }
 
-/// Waits for the rollout under way. A restart that a wrong port has stopped goes on once that `is_corrected`.
+/// Waits for the active rollout. If `is_corrected` says that the port has changed, first resumes a
+/// paused restart, which a wrong port may have stopped.
 async fn finish_rollout(
     globals: &GlobalOptions,
     group: &GroupName,

@@ -1,4 +1,4 @@
-//! `baton group set`: edits the document of a group.
+//! `baton group set`: changes the rollout policy and other settings of a group.
 
 use std::time::{Duration, Instant};
 
@@ -33,7 +33,7 @@ use crate::ssh::steps::MeshHandle;
 use crate::terminal::output::{eprint_line, show};
 use crate::views::groups::groups_table;
 
-/// Longest wait for the services to count again after a reload of their daemons.
+/// How long to wait until the services count as in service again after their daemons reload.
 const SERVING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Set the rollout policy of a group, or its servers, domains, vars, ports and paths. Options that you leave out keep their values.
@@ -202,7 +202,7 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
                 ))
             });
             warn_about_past_windows(globals, &policy);
-            // A change of vars has the same warnings.
+            // If vars change too, that step prints the same warnings.
             if change.options.affects_layout() && vars.is_empty() {
                 warn_of_effects(globals, group).await;
             }
@@ -229,7 +229,7 @@ pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandRes
 }
 
 fn warn_about_past_windows(globals: &GlobalOptions, change: &PolicyChange) {
-    // No zone is more than a day from UTC.
+    // Compare with yesterday in UTC, because no time zone is more than a day away from it.
     let (zone, yesterday) =
         (TimeZone::default(), UnixTime(unix_time().as_secs().saturating_sub(24 * 60 * 60)));
     for window in change.freeze.iter().flatten().filter(|it| it.is_over(&zone, yesterday)) {
@@ -263,7 +263,8 @@ async fn print_layout_hints(
     Ok(())
 }
 
-/// Shows the group, once as many servers are in service as have `served` before.
+/// Prints the group and hints about its policy. First waits until `served` servers are in service
+/// again.
 async fn print_policy(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -271,7 +272,8 @@ async fn print_policy(
     served: Option<usize>,
 ) -> CommandResult {
     let start = Instant::now();
-    // The daemons take up a change by a reload, after which the leader has to hear of their services anew.
+    // The daemons reload to apply a change, and the leader then needs new reports about their
+    // services.
     let is_known = |view: &GroupView| {
         view.serving.is_some() && view.serving >= served.map(|served| served.min(view.counted))
     };
@@ -300,7 +302,7 @@ async fn print_policy(
     Ok(Exit::Done)
 }
 
-/// Returns the gates that a person has named. The word `none` stands for no gate.
+/// Normalizes `--gates`: drops `none`, and accepts `approval` in any case.
 fn normalize_gates(gates: Vec<GateName>) -> Vec<GateName> {
     let as_approval = |gate: &GateName| {
         gate.as_str().to_ascii_lowercase().parse().ok().filter(GateName::is_approval)
@@ -309,7 +311,7 @@ fn normalize_gates(gates: Vec<GateName>) -> Vec<GateName> {
     gates.map(|gate| as_approval(&gate).unwrap_or(gate)).collect()
 }
 
-/// Parses the freeze windows that a person has named. The word `none` stands for no window.
+/// Parses `--freeze`. The value `none` stands for no window.
 fn parse_windows(texts: &[String]) -> Result<Vec<FreezeWindow>, CommandError> {
     let parse = |text: &String| {
         text.parse()
@@ -318,7 +320,7 @@ fn parse_windows(texts: &[String]) -> Result<Vec<FreezeWindow>, CommandError> {
     texts.iter().filter(|text| !text.trim().eq_ignore_ascii_case("none")).map(parse).collect()
 }
 
-/// Reads a time or `never`, for which the API has 0.
+/// Parses a duration or `never`, which the API represents as 0.
 fn parse_absent_after(text: &str) -> Result<Duration, String> {
     if text.trim().eq_ignore_ascii_case("never") {
         return Ok(Duration::ZERO);

@@ -1,4 +1,5 @@
-//! Order for a change of a group, and the wait for its effect. This part runs on a server.
+//! Submits a group change to the mesh, and waits for it to take effect. This part of the command
+//! runs on a server.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,20 +26,20 @@ use crate::provision::settings::{POLL_INTERVAL, await_joined, await_serving, fet
 use crate::provision::{balancers, proxy_trust};
 use crate::terminal::output::{OutputFormat, eprint_line};
 
-/// Time in which a daemon starts again after the ports or paths of one of its groups have changed.
+/// Time for a daemon to reload after the ports or paths of one of its groups have changed.
 const RELOAD_DELAY: Duration = Duration::from_secs(3);
 
-/// Attempts to edit a document that others change at the same time.
+/// Limits the retries when someone else changes the document at the same time.
 const ATTEMPTS_MAX: usize = 8;
 
-/// Change that the mesh has made.
+/// The result of a change that the mesh has applied.
 pub struct AppliedChange {
     pub proposal: ChangeProposal,
-    /// Settings before it, if the group existed.
+    /// Settings before the change, or `None` if the group is new.
     pub previous_settings: Option<SettingsView>,
-    /// Number of servers that were in service then.
+    /// Number of servers in service before the change.
     pub serving_before: Option<usize>,
-    /// Results for a person.
+    /// Messages to print for the admin.
     pub lines: Vec<String>,
 }
 
@@ -46,7 +47,8 @@ impl GroupChange {
     pub async fn submit(&self, globals: &GlobalOptions) -> Result<AppliedChange, CommandError> {
         let (group, options, client) = (&self.group, &self.options, globals.client());
         let view = fetch_group(globals, group).await.ok();
-        // The service is no part of the document, and its refusal must leave the group as it is.
+        // The service is not part of the document. Change it first, so that a rejection leaves the
+        // group unchanged.
         if let ChangeSource::Set(policy, _) = &self.source
             && policy.service.is_some()
         {
@@ -85,7 +87,8 @@ impl GroupChange {
         if is_reloaded {
             sleep(RELOAD_DELAY).await;
         }
-        // A repeated command, too, drains no server before its successors serve.
+        // No server may be drained before its replacements serve, even if this command repeats an
+        // interrupted one.
         let is_awaited = |name: &&NodeName| {
             let state = view.as_ref().and_then(|view| view.states.get(name.as_str()));
             !before.servers.contains(name)
@@ -99,7 +102,7 @@ impl GroupChange {
             await_joined(globals, group, &servers).await?;
         }
         if matches!(self.source, ChangeSource::Create) && !options.vars().is_empty() {
-            // The command creates, and restarts no service that runs.
+            // `group create` never restarts a running service.
             client
                 .change_settings(
                     group,
@@ -119,7 +122,7 @@ impl GroupChange {
         let frontends = Vec::from_iter(if self.is_file() {
             &missing_balancers | &(&after.balancers - &before.balancers)
         } else {
-            // An earlier command may have named a balancer that has had no nginx.
+            // An earlier command may have added a balancer that had no nginx at the time.
             let is_new_site = after.site.default_server && !before.site.default_server;
             missing_balancers
                 .into_iter()
@@ -132,7 +135,7 @@ impl GroupChange {
             || before.served_domains() != after.served_domains()
             || before.site.default_server != after.site.default_server;
         if has_frontend_change && preview.differences.is_empty() && !after.domains.is_empty() {
-            // A repeated command lets each balancer look at its certificates again.
+            // Repeating the command makes each balancer check its certificates again.
             client
                 .define_group(
                     group,
@@ -162,7 +165,7 @@ impl GroupChange {
                 !after.balancers.is_subset(&before.balancers),
             )
             .await?;
-            // JSON has none of the lines.
+            // The JSON result does not include these messages, so print them separately.
             restart
                 .iter()
                 .filter(|_| globals.output != OutputFormat::Text)

@@ -1,4 +1,5 @@
-//! `baton group maintenance` and `baton group freeze`: suspend a whole group until a person ends that.
+//! `baton group maintenance` and `baton group freeze`: suspend a whole group until an admin ends
+//! the suspension.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -16,14 +17,14 @@ use crate::options::group::GroupArgument;
 use crate::provision::settings::{POLL_INTERVAL, fetch_group};
 use crate::terminal::output::{eprint_line, print_done};
 
-/// Longest wait for workers, jobs and connections, and the shorter one for a server that does not answer.
+/// How long to wait for workers, jobs and connections to end.
 const TRANSITION_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long to wait for an unreachable server.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Time after which the command says what it waits for.
+/// After this time, the command prints what it is waiting for.
 const PROGRESS_DELAY: Duration = Duration::from_secs(5);
 
-/// Characters of a reason.
 const REASON_CHARS_MAX: usize = 200;
 
 /// Arguments of both commands.
@@ -54,7 +55,7 @@ pub async fn run(
     let (group, name) = (group.into_option().resolve(&globals.client()).await?, kind.name());
     let earlier = fetch_group(globals, &group).await?.suspensions.remove(&kind);
     let changed = earlier.as_ref().map(|earlier| &earlier.reason) != reason.as_ref();
-    // Also without a change, because this server's log may be old.
+    // Submit the request even if nothing seems to change, because this server's state may be stale.
     globals
         .client()
         .suspend(&group, &SuspensionRequest { kind, reason, person: user_name() })
@@ -86,7 +87,8 @@ pub async fn run(
     Ok(Exit::Done)
 }
 
-/// Waits until each server and each balancer has followed.
+/// Waits until all servers and balancers have entered the maintenance, or have left it if `ends` is
+/// set.
 async fn await_servers(
     globals: &GlobalOptions,
     group: &GroupName,

@@ -1,4 +1,6 @@
-//! `baton guard --all`: runs `baton guard` on each server of a group, by the person's own `ssh` and `sudo`. No order carries the command.
+//! `baton guard --all`: runs `baton guard` on each server of a group, one at a time.
+//!
+//! It uses the admin's own `ssh` and `sudo`. The command to run is never sent through the mesh.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -21,19 +23,17 @@ use crate::ssh::steps::MeshHandle;
 use crate::ssh::{Input, SshSession};
 use crate::terminal::output::{confirm_explicitly, eprint_line, print_done, printable};
 
-/// Time for a server to boot, and for its services to get ready.
+/// How long a server may take to boot and get its services ready.
 const REBOOT_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// Pause between two looks at a server that reboots.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 const READ_BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 
-/// Work on one server.
+/// The run of `baton guard` on one server.
 struct GuardRun {
     name: String,
     server: SshSession,
-    /// Command line of `baton guard` there.
     command_line: String,
     progress: Arc<Mutex<GuardProgress>>,
 }
@@ -140,7 +140,8 @@ pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResul
 }
 
 impl GuardRun {
-    /// Runs the line, and returns whether it has succeeded, with its output apart from the news about the permit.
+    /// Runs `baton guard` on the server. Returns whether it succeeded, and its output without the
+    /// progress messages about the permit.
     fn guard(&self) -> Result<(bool, String), CommandError> {
         let (result, back) = (
             self.server.run(&self.command_line, Input::Empty)?,
@@ -158,7 +159,8 @@ impl GuardRun {
         match self.guard()? {
             (true, output) => printable(&output).lines().for_each(eprint_line),
             (false, message) => {
-                // The command has succeeded if only the services are late, and must not run again.
+                // If only the services are slow to return, the command itself has succeeded and
+                // must not run again.
                 if [COMMAND_SUCCEEDED_MESSAGE, PARTLY_BACK_MESSAGE]
                     .iter()
                     .any(|marker| message.contains(marker))
@@ -178,7 +180,7 @@ impl GuardRun {
             _ => current.clone(),
         };
         self.progress.lock().await.record(&self.name, ServerProgress::Begun(before.clone()))?;
-        // The reboot may end the connection before the command has answered.
+        // The reboot may close the connection before the command responds.
         let requested = if before == current { self.guard() } else { Ok((true, String::new())) };
         if let Ok((false, message)) = &requested
             && message.contains(": baton: ")
@@ -196,7 +198,8 @@ impl GuardRun {
         }
     }
 
-    /// Waits until the leader knows of no maintenance of the server. Returns the id of its boot.
+    /// Waits until the leader no longer lists a maintenance for the server. Returns the server's
+    /// boot id.
     async fn await_return(&mut self) -> Result<String, CommandError> {
         let start = Instant::now();
         loop {

@@ -1,4 +1,5 @@
-//! `baton guard`: runs a command, an update of packages or a reboot while this server is out of service.
+//! `baton guard`: runs a command, a package upgrade or a reboot while this server is out of
+//! service.
 
 mod all;
 mod progress;
@@ -27,10 +28,10 @@ use crate::options::value::parse_duration;
 use crate::terminal::output::{eprint_line, print_line};
 use crate::terminal::signals::Signals;
 
-/// Only words of `--if-required` on a server that stays as it is.
+/// The only output of `--if-required` when no reboot is needed. `baton guard --all` looks for it.
 const NO_REBOOT_MESSAGE: &str = "no update needs a reboot";
 
-/// Maximum bytes of the command in every status.
+/// Limit for the command line that `baton status` shows as the reason for the maintenance.
 const WORK_BYTES_MAX: usize = 200;
 
 /// Run a command or reboot while this server is out of service, once the caps allow it.
@@ -96,7 +97,7 @@ impl Arguments {
 /// Runs the command, or reboots the server, under a permit.
 ///
 /// # Errors
-/// Nothing was done, or the server is not back.
+/// Either nothing was done, or the server is not back in service.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCode, CommandError> {
     if arguments.all {
         return all::run(globals, &arguments).await.map(Into::into);
@@ -113,7 +114,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
         let warning = block_in_place(apt::download_upgrades).map_err(CommandError::refused)?;
         warning.iter().for_each(|warning| eprint_line(&format!("warning: {warning}")));
     }
-    // Only now, so that Ctrl-C ends the question.
+    // Catch signals only after the prompt, so that Ctrl-C can cancel it.
     let mut signals = Signals::catch()?;
     changes::hidden_change_warnings(&globals.data_dir, arguments.group.as_ref())
         .iter()
@@ -166,7 +167,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCo
     }
 }
 
-/// Returns the name of this server. Refuses a server that is not in the group.
+/// Returns the name of this server. Fails if the server is not in `group`.
 async fn local_server_name(
     globals: &GlobalOptions,
     group: Option<&GroupName>,
@@ -193,8 +194,8 @@ async fn local_server_name(
     Ok(name)
 }
 
-/// Runs the command with the terminal, environment and directory of this process. Signals reach the command, and this
-/// process stays to report the end.
+/// Runs the command with the terminal, environment and directory of this process. Signals are
+/// forwarded to the command, so that this process survives to report the result.
 async fn execute(command: &[OsString], signals: &mut Signals) -> std::io::Result<ExitStatus> {
     let [program, arguments @ ..] = command else {
         return Err(std::io::ErrorKind::InvalidInput.into());
@@ -208,7 +209,7 @@ async fn execute(command: &[OsString], signals: &mut Signals) -> std::io::Result
     }
 }
 
-/// Sends a signal to the command. The terminal has already sent it Ctrl-C.
+/// Forwards a signal to the command, except SIGINT, which the terminal has already sent to it.
 fn forward_signal(signal: Signal, child: &Child) {
     let id = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     if let Some(id) = id.filter(|_| signal != Signal::INT) {

@@ -1,4 +1,5 @@
-//! Servers on which `baton guard --all` has succeeded. The laptop keeps them until all are done, so that a repeat goes on from there.
+//! Records on the laptop which servers `baton guard --all` has finished, so that repeating the
+//! command resumes it. The record is deleted when all servers are done.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,25 +11,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::laptop::projects;
 
-/// Age from which the same command is a new wish, and no repeat.
+/// An older record is ignored, and the same command starts from the beginning.
 const RECORD_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// State of one server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServerProgress {
-    /// The work was ordered during the boot with this id.
+    /// A reboot was requested while the server had this boot id.
     Begun(String),
     Done,
 }
 
-/// Record of one command.
+/// The saved progress of one `baton guard --all` command.
 pub struct GuardProgress {
     file: PathBuf,
     pub servers: BTreeMap<String, ServerProgress>,
 }
 
 impl GuardProgress {
-    /// Opens the record of the command that this text stands for. Only its hash is stored, because a command may have a secret.
+    /// Loads the record of the command that `identity` describes. Only a hash of `identity` is
+    /// stored, because the command may contain a secret.
     pub fn load(identity: &str) -> Result<Self, CommandError> {
         let file = projects::path().ok_or_else(|| {
             CommandError::refused("baton needs HOME to note which servers are done")

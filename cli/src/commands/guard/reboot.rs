@@ -1,4 +1,5 @@
-//! Reboot of this server while it is out of service.
+//! `baton guard --reboot`: checks whether a reboot is needed, and reboots this server while it is
+//! out of service.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -12,7 +13,8 @@ use crate::maintenance::permit::report_with_retry;
 use crate::options::global::GlobalOptions;
 use crate::terminal::output::{confirm_despite_warning, eprint_line};
 
-/// Files that updates create if they need a reboot: on Debian and Ubuntu, and on SUSE. Each comes with the package manager that writes it.
+/// Marker files that signal a required reboot, on Debian and Ubuntu and on SUSE. Each is paired
+/// with a file that shows whether its package manager is installed.
 const REBOOT_MARKERS: [(&str, &str); 2] =
     [("/run/reboot-required", "/var/lib/dpkg/status"), ("/run/reboot-needed", "/usr/bin/zypper")];
 
@@ -25,7 +27,7 @@ pub async fn is_required() -> Result<bool, CommandError> {
         Command::new("dnf").args(["needs-restarting", "-r"]).env("LC_ALL", "C").output().await;
     let reason = match result {
         Ok(output) if output.status.success() => return Ok(false),
-        // dnf ends with the same code after an error.
+        // dnf uses the same exit code for errors, so check its output.
         Ok(output) if String::from_utf8_lossy(&output.stdout).contains("Reboot is required") => {
             return Ok(true);
         }
@@ -43,7 +45,8 @@ pub async fn is_required() -> Result<bool, CommandError> {
     )))
 }
 
-/// Warns if the reboot takes a site down, which no permit can prevent, and asks a person at a terminal.
+/// Warns if the reboot will take a site down, which no permit can prevent. At a terminal, also asks
+/// for confirmation.
 pub async fn confirm(globals: &GlobalOptions, server: &str) -> Result<(), CommandError> {
     let status = globals.client().status().await?;
     let Some(outage) = status.outage_without(server) else { return Ok(()) };
@@ -54,7 +57,7 @@ pub async fn confirm(globals: &GlobalOptions, server: &str) -> Result<(), Comman
     }
 }
 
-/// Orders the reboot. The daemon returns the server after its next boot.
+/// Starts the reboot. After the boot, the daemon returns the server to service.
 pub async fn run(
     globals: &GlobalOptions,
     id: MaintenanceId,

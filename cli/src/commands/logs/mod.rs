@@ -1,4 +1,5 @@
-//! `baton logs`: shows the lines of a service.
+//! `baton logs`: shows or follows the log of a group's service, from one server or from all of
+//! them.
 
 mod reader;
 mod since;
@@ -55,12 +56,13 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Returns whether the command names a server, which it can reach over ssh.
+    /// Returns whether `--server` was given. The command can reach that server over ssh.
     pub fn names_server(&self) -> bool {
         self.on.is_some()
     }
 
-    /// Returns whether only the last lines are asked for. They have no time and no name before them.
+    /// Returns whether only the last lines are requested, without `--follow`, `--since` or
+    /// `--grep`. A single server's lines are then printed without a time or a server name.
     fn is_plain(&self) -> bool {
         !self.follow && self.since.is_none() && self.grep.is_none()
     }
@@ -76,7 +78,8 @@ impl Arguments {
         }
     }
 
-    /// Returns the script that shows a server's own lines. For plain ones, every released baton knows its options.
+    /// Returns the shell command that prints a server's local log. For a plain request, it uses
+    /// only options that every released version of baton understands.
     fn script(&self, format: OutputFormat) -> String {
         let options = [
             self.group.group.as_ref().map(|it| format!("--group={it}")),
@@ -166,7 +169,8 @@ async fn run_from_laptop(
     relay::wait(&server, running).await.map(Exit::from_status)
 }
 
-/// Returns whether a server sends its lines through the mesh. If it is a member and does not, says why.
+/// Returns whether the log of `host` can be read through the mesh. If `host` is a member and that
+/// fails, prints the reason.
 async fn is_readable_through_mesh(
     globals: &GlobalOptions,
     host: &str,
@@ -200,7 +204,7 @@ fn show_plain(
     Exit::Done
 }
 
-/// Says where else to look, or what to do about an error in the `output`.
+/// Returns a hint on where else to find the errors, or on how to fix an error in `output`.
 fn advice(globals: &GlobalOptions, group: &GroupName, output: &str) -> Option<String> {
     let settings = local_config(&globals.data_dir).and_then(|mut it| it.groups.remove(group));
     let hint = read_only_hint(output, group, settings.as_ref());

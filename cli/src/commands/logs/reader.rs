@@ -1,4 +1,5 @@
-//! Lines of several servers, in the order of their times. A server that fails is named once, and holds up no other.
+//! Reads the logs of several servers, and merges them by time. A failing server is reported once,
+//! and does not delay the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -19,50 +20,49 @@ use serde_json::json;
 
 use crate::terminal::output::{OutputFormat, eprint_line, printable, single_line};
 
-/// Pause before a server is asked for new lines.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time for which answers are collected, so that their lines can be sorted.
+/// Responses are collected for this long, so that their lines can be sorted together.
 const SORT_WINDOW: Duration = Duration::from_millis(250);
 
-/// Pause between two looks for new servers.
 const SERVER_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Servers whose last lines are read at once.
 const CONCURRENT_READS_MAX: usize = 32;
 
-/// Line with its server.
+/// A log line, with the name of its server.
 pub type ServerLogLine = (String, OutputLine);
 
-/// Form of a line for people.
 #[derive(Clone, Copy)]
 pub enum LineFormat {
     Bare,
-    /// With its time, its server and its source.
+    /// Prefixed with the time, the server and the source.
     Prefixed,
 }
 
-/// Reader of a group, or of one of its servers.
+/// Reads the log of a group, or of one of its servers.
 pub struct LogReader {
     source: LogSource,
     only_server: Option<String>,
     query: OutputQuery,
     servers: BTreeMap<String, ServerCursor>,
-    /// Servers outside of the group, which are read for its builds and for the errors of its balancers.
+    /// Servers outside the group that are also read, for the output of its builds and the errors of
+    /// its balancers.
     helpers: BTreeSet<String>,
 }
 
-/// Way to the lines of a group.
+/// Fetches pages of a group's log through the API.
 #[derive(Clone)]
 struct LogSource {
     client: ApiClient,
     group: GroupName,
-    /// Pass that the key of a machine outside the mesh has signed for its server.
+    /// With `--remote`: the pass, signed with the client's key, that lets the contacted server read
+    /// the logs.
     pass: Option<LogAccessPass>,
 }
 
 impl LogSource {
-    /// Reads a page in a task of its own. All calls from outside share one connection, which a call that nobody polls would hold.
+    /// Fetches a page in a separate task. With `--remote`, all requests share one connection, which
+    /// a future that is not being polled would block.
     async fn fetch_page(
         &self,
         server: &str,
@@ -85,9 +85,9 @@ impl LogSource {
 
 #[derive(Default)]
 struct ServerCursor {
-    /// Place up to which its lines were read; `None` before its first answer.
+    /// Position after the last line that was read. `None` until the first response.
     last: Option<String>,
-    /// Failure that the person was told last.
+    /// The error that was last reported for this server.
     failure: Option<String>,
 }
 
@@ -126,7 +126,8 @@ impl LogReader {
             .group(group)
             .into_iter()
             .flat_map(|group| group.watchers.iter().chain(&group.settings.builder));
-        // Without a builder, a build runs where the commands do.
+        // Without a builder, builds run on the server that runs the commands, so include this
+        // server.
         self.helpers = helpers
             .chain(&status.node)
             .filter(|name| !names.is_empty() && !names.contains(name))
@@ -172,7 +173,7 @@ impl LogReader {
         Ok(self.merge_responses(responses))
     }
 
-    /// Prints new lines until nobody reads them.
+    /// Prints new lines until standard output is closed.
     pub async fn follow(&mut self, format: OutputFormat) {
         let mut requests = FuturesUnordered::from_iter(
             self.servers.keys().map(|name| self.request_lines(name.clone(), POLL_INTERVAL)),
@@ -219,7 +220,7 @@ impl LogReader {
         }
     }
 
-    /// Asks a server after a pause: for its last lines, or for those after the ones that it has sent.
+    /// After `pause`, requests a server's new lines, or its last lines on the first request.
     fn request_lines(
         &self,
         name: String,
@@ -268,7 +269,8 @@ impl LogReader {
         lines
     }
 
-    /// Returns the lines of an entry. Each has the names, so that no service can pass for another server.
+    /// Formats a log entry, which may have several lines. Each line gets the prefix, so that a
+    /// service cannot fake a line of another server.
     pub fn format_entry(&self, (server, line): &ServerLogLine, form: LineFormat) -> Vec<String> {
         let width = self.servers.keys().map(String::len).max().unwrap_or_default();
         let time = time_of(line).map(|timestamp| {
@@ -288,7 +290,7 @@ impl LogReader {
             .collect()
     }
 
-    /// Prints lines, as JSON each as an object of its own. Returns whether the output still has a reader.
+    /// Prints the lines, in JSON as one object each. Returns `false` if standard output is closed.
     pub fn print(&self, format: OutputFormat, lines: &[ServerLogLine]) -> bool {
         let texts = lines.iter().flat_map(|entry @ (server, line)| match format {
             OutputFormat::Text => self.format_entry(entry, LineFormat::Prefixed),
@@ -303,7 +305,7 @@ fn time_of(line: &OutputLine) -> Option<Timestamp> {
     Timestamp::from_microsecond(i64::try_from(line.time_micros?).ok()?).ok()
 }
 
-/// Reads pages backward until they have the lines of the query, and joins them.
+/// Reads pages backward until they contain as many lines as the query asks for, and joins them.
 async fn fetch_tail(
     source: &LogSource,
     server: &str,

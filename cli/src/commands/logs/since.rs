@@ -1,11 +1,11 @@
-//! Times as people write them after `--since`.
+//! Parses the value of `--since`: a duration, a time of day, a date, or a timestamp.
 
 use jiff::civil::{DateTime, Time};
 use jiff::{Span, Timestamp, Zoned};
 
 use crate::options::value::parse_duration;
 
-/// Returns the Unix time of a text.
+/// Returns the time in seconds since the Unix epoch.
 pub fn parse(text: &str) -> Result<u64, String> {
     let time = parse_relative_to(&Zoned::now(), text.trim()).ok_or(
         "write a duration or a time, such as 10m, 2h, today, 14:30, or '2026-03-01 14:30'",

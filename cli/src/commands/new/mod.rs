@@ -1,4 +1,5 @@
-//! `baton new`: writes the `baton.toml` of a project.
+//! `baton new`: inspects a project, writes its `baton.toml`, and prints the commands that lead to
+//! its first deployment.
 
 mod project_context;
 

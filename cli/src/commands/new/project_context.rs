@@ -1,4 +1,5 @@
-//! Mesh that a new project is likely to join, and the other projects on this machine.
+//! Finds the mesh that a new project will probably use, and the other projects on this machine.
+//! `baton new` needs them to propose a free name and port.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,22 +15,23 @@ use crate::ssh::steps::{MeshHandle, SetupStep};
 
 const RERUN_HINT: &str = "Then baton new --dry-run prints these lines with your servers";
 
-/// Surroundings of a project.
 #[derive(Default)]
 pub struct ProjectContext {
-    /// Facts about the mesh. It has no servers if none is known, or none answers.
+    /// Has no servers if no mesh is known or reachable.
     pub mesh: setup::MeshOverview,
-    /// Command by which the project's directory learns of the mesh, if it does not know it yet.
+    /// The `baton connect` command for the project's directory, unless the directory is connected
+    /// already.
     pub connect: Option<String>,
-    /// Sentence about a mesh that is not certain.
+    /// A hint for the user if the mesh is unknown, unreachable or only guessed.
     pub hint: Option<String>,
     directory: PathBuf,
-    /// Services in the other directories that work on this mesh.
+    /// Services of the other projects on this machine that use this mesh.
     other_services: BTreeSet<String>,
 }
 
 impl ProjectContext {
-    /// Asks the mesh. A failure only becomes the remark, because the file needs no mesh.
+    /// Queries the mesh. A failure only sets `remark`, because `baton.toml` can be written without
+    /// a mesh.
     pub async fn discover(globals: &GlobalOptions, directory: &Path) -> Self {
         let mut context =
             Self { directory: directory.canonicalize().unwrap_or_default(), ..Self::default() };
@@ -43,8 +45,11 @@ impl ProjectContext {
         context
     }
 
-    /// Returns the name for the service: that in the project's `baton.toml`, or else `preferred` unless another project has it. A
-    /// directory that knows the mesh keeps its name, because it may be writing its file anew.
+    /// Chooses the service name: the one in the project's `baton.toml`, or else `preferred`, or a
+    /// variant of it if that name is taken.
+    ///
+    /// A directory that is connected already may use `preferred` even if the mesh has that name,
+    /// because the user may be regenerating the file.
     pub fn choose_service_name(&self, preferred: &str) -> String {
         let is_taken = |name: &str| {
             self.other_services.contains(name)
@@ -81,7 +86,8 @@ impl ProjectContext {
                 .iter()
                 .map(|node| (node.name.clone(), as_root(&node.name)))
                 .collect_map(),
-            // An older baton does not know the question. The ports of the groups then have to do.
+            // An older baton does not support this step. Then only the ports of the groups are
+            // known.
             listening_ports: mesh.run_step(SetupStep::ListeningPorts).await.unwrap_or_default(),
             nodes,
             groups: status.groups,
@@ -90,7 +96,8 @@ impl ProjectContext {
         Ok(())
     }
 
-    /// Returns the servers of the options or of the directory. Without any, those of the only mesh that this machine knows.
+    /// Returns the servers to query: those from the command line, or those that the directory is
+    /// connected to. Otherwise, if this machine knows only one mesh, returns its servers.
     fn find_laptop(&mut self, globals: &GlobalOptions) -> Result<Option<Laptop>, CommandError> {
         let is_named = globals.ssh_servers().next().is_some();
         if !is_named && globals.targets_local_node() {

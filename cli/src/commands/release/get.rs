@@ -43,10 +43,10 @@ pub struct Arguments {
     timeout: Duration,
 }
 
-/// Fetches the release, and copies it.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let to = std::path::absolute(&arguments.to).map_err(CommandError::error)?;
-    // The directory is made twice: first to refuse a bad place before a long transfer, and then once signals are caught.
+    // Check the destination before the long transfer. The real temporary directory is created only
+    // once signals are caught, so that it is always removed.
     drop(temp_dir_next_to(&to)?);
     if let Some(laptop) = &globals.laptop {
         return download(globals, &laptop.connect()?, &arguments, &to);
@@ -73,7 +73,6 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     move_into_place(globals, copy.path(), &to, FetchedRelease { release, service, version })
 }
 
-/// Release that was fetched.
 #[derive(Deserialize)]
 struct FetchedRelease {
     release: String,
@@ -81,7 +80,7 @@ struct FetchedRelease {
     version: Option<String>,
 }
 
-/// Lets a server fetch and check the release, and copies it from there.
+/// Has `server` fetch and verify the release, and downloads the files from there.
 fn download(
     globals: &GlobalOptions,
     server: &SshSession,
@@ -110,7 +109,7 @@ fn download(
         FileAccess::Private.create_file(&archive).map_err(CommandError::error)?,
     )?;
     let mut archive = tar::Archive::new(File::open(&archive).map_err(CommandError::error)?);
-    // Where names have no case, `Readme` would replace `README` without a word.
+    // On a case-insensitive file system, `Readme` would silently overwrite `README`.
     archive.set_overwrite(false);
     archive
         .unpack(copy.path())
@@ -123,7 +122,7 @@ fn download(
     )
 }
 
-/// Gives the complete copy its name.
+/// Renames the complete copy to its destination, and prints the result.
 fn move_into_place(
     globals: &GlobalOptions,
     copy: &Path,
@@ -142,7 +141,8 @@ fn move_into_place(
     Ok(Exit::Done)
 }
 
-/// Stops the copy at a signal, instead of the process, so that its directory is still removed.
+/// Makes a signal stop the copy and not the process, so that the temporary directory is still
+/// removed.
 async fn stop_at_signal(mut signals: Signals, stop: &AtomicBool) -> Infallible {
     loop {
         signals.next().await;
@@ -150,7 +150,8 @@ async fn stop_at_signal(mut signals: Signals, stop: &AtomicBool) -> Infallible {
     }
 }
 
-/// Returns a temporary directory that can take the place of `to`.
+/// Creates a temporary directory next to `to`, so that it can be renamed to `to`. Fails if `to`
+/// exists and is not an empty directory.
 fn temp_dir_next_to(to: &Path) -> Result<tempfile::TempDir, CommandError> {
     let is_free = !to.exists() || to.read_dir().is_ok_and(|mut entries| entries.next().is_none());
     let Some(parent) = to.parent().filter(|_| is_free) else {

@@ -12,7 +12,7 @@ use crate::options::global::GlobalOptions;
 use crate::terminal::output::{or_dash, short_id, show, table, yes_or_no};
 use crate::views::format_commit;
 
-/// Maximum number of nodes that a table lists by name; more are counted.
+/// If more nodes than this hold a release, the table shows their number instead of their names.
 const LISTED_NODES_MAX: usize = 4;
 
 /// Subcommands of `baton release`.
@@ -69,7 +69,8 @@ async fn list(globals: &GlobalOptions) -> CommandResult {
     Ok(Exit::Done)
 }
 
-/// Names the nodes that have all of a release. Only the leader knows this for every node.
+/// Formats the nodes that have a complete copy of a release. Only the leader knows this for every
+/// node.
 fn format_holders(release: &ReleaseView) -> String {
     match release.held_by.as_deref() {
         Some([]) => "nobody".to_owned(),

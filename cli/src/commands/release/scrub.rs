@@ -53,7 +53,7 @@ async fn poll_transfers(globals: &GlobalOptions) -> Result<Vec<ReleaseTransferVi
     globals.client().transfers().await
 }
 
-/// Returns several repairs as one transfer.
+/// Sums several repairs into one transfer, for the progress display.
 fn combined_transfer<'a>(
     repairs: impl Iterator<Item = &'a ReleaseTransferView>,
 ) -> ReleaseTransferView {

@@ -1,4 +1,4 @@
-//! `baton release seed`: makes a release, and spreads it.
+//! `baton release seed`: creates a release and distributes it to the servers, without deploying it.
 
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_base::id::{ServiceName, Version};

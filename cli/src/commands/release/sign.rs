@@ -1,4 +1,5 @@
-//! `baton release sign`: makes a signed release on a machine that is in no mesh.
+//! `baton release sign`: writes a signed release file. It needs no access to the mesh, so it can
+//! run in CI.
 
 use std::path::{Path, PathBuf};
 
@@ -57,7 +58,6 @@ struct SignResult {
     files: u64,
 }
 
-/// Signs a release, and writes it to a file.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let Arguments { directory, version, service, to, key_file, image } = arguments;
     let signer = signer(key_file.as_deref())?;
@@ -96,7 +96,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     Ok(Exit::Done)
 }
 
-/// Refuses to write the release file into the directory: the next release would contain it.
+/// Fails if the release file would be written inside the source directory, where the next release
+/// would include it.
 fn check_outside_source(source: &Path, target: &Path) -> Result<(), CommandError> {
     let (source, target) = (source.canonicalize(), target.canonicalize());
     match (source, target) {

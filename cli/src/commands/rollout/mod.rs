@@ -67,13 +67,13 @@ pub enum RolloutSubcommand {
     },
 }
 
-/// Shows or controls a rollout.
 pub async fn run(globals: &GlobalOptions, command: RolloutSubcommand) -> CommandResult {
     let context = globals.client_context();
     match command {
         RolloutSubcommand::Show { on, wait: true, timeout } => {
             let group = on.resolve(&context.client).await?;
-            // After a push, this is often still the rollout before the one that the person means.
+            // Right after a push, the rollout that the user expects may not have started yet, so
+            // say that this one is over.
             if let Ok(RolloutView { version, ended_at: Some(at), .. }) =
                 latest_rollout(globals, &group).await
             {
@@ -130,7 +130,7 @@ async fn latest_rollout(
     globals.client().rollout(&group, &RolloutQuery::default()).await
 }
 
-/// Returns the last rollouts of a group, the latest first.
+/// Returns the recent rollouts of a group, newest first.
 async fn past_rollouts(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -147,7 +147,7 @@ async fn run_operation(
     print_accepted(globals, group, operation).await
 }
 
-/// Says what an order does that the mesh has accepted.
+/// Prints the effect of an operation that the mesh has accepted.
 async fn print_accepted(
     globals: &GlobalOptions,
     group: &GroupName,

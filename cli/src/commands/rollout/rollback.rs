@@ -17,7 +17,8 @@ use crate::provision::settings::fetch_group;
 use crate::terminal::output::eprint_line;
 use crate::views::rollout::follow;
 
-/// Time for which a rollback waits for its plan. Users may suffer meanwhile.
+/// Short, because the plan only provides warnings, and a bad release may be serving visitors
+/// meanwhile.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Return to the previous release, or to an older one.
@@ -79,15 +80,16 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             }
         })
     };
-    // A leader with 0.5.0 says only that the group goes back.
+    // A leader that runs baton 0.5.0 does not set `ordered_back`, so infer it from `goes_back`.
     let is_rollback_rollout =
         last.ordered_back || (last.goes_back && !last.back && last.previous.is_some());
     let target = last.previous.as_ref().filter(|_| !is_rollback_rollout).unwrap_or(&last.version);
     let has_target = to.as_ref().is_none_or(|to| to == target);
-    // Another order would turn the group toward the release that it is leaving.
+    // If the rollback is under way already, a second command would reverse it and restore the
+    // release that the group is leaving.
     let is_under_way =
         has_target && (is_rollback_rollout || (last.goes_back && (last.back || has_limits)));
-    // A catch-up changes no release, so the rollout before it is the one to take back.
+    // A catch-up rollout does not change the release, so the rollout before it is the one to undo.
     if is_under_way || (to.is_none() && !last.over && !last.catches_up) {
         if is_under_way {
             globals.print_progress(|| format!("the {} is under way already", last.title()));
@@ -133,7 +135,8 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     follow(&context, globals.output, &group, started, no_wait, timeout).await
 }
 
-/// Names the tasks that have run since a version, and the data that a restart discards. Without a plan, the order that follows says what is wrong.
+/// Warns about the tasks that have run since `version`, and about the data that a restart discards.
+/// Errors are ignored, because the rollback command that follows reports them.
 async fn warn_about_side_effects(
     globals: &GlobalOptions,
     group: &GroupName,
@@ -151,8 +154,8 @@ async fn warn_about_side_effects(
     }
 }
 
-/// Returns the version that was in service before a rollout that is over. A repeated rollback must not bring back the release from
-/// which the first one has saved the group.
+/// Returns the version that was in service before the last, finished rollout. Fails if that rollout
+/// was a rollback, because repeating the command must not bring back the bad release.
 fn rollback_target(last: &RolloutView, past: &[PastRolloutView]) -> Result<String, CommandError> {
     if let Some(version) = &last.returns_to {
         return Ok(version.clone());
@@ -168,7 +171,8 @@ fn rollback_target(last: &RolloutView, past: &[PastRolloutView]) -> Result<Strin
         )));
     }
     let (group, current) = (&last.group, last.previous.as_ref().unwrap_or(&last.version));
-    // Only what came before the first rollout of the present version is further back. The group has fled from the later ones.
+    // Suggest only a version from before the first rollout of the current one. The group has rolled
+    // back from the later ones.
     let served =
         past.iter().rev().filter(|it| it.phase == Some(RolloutState::Done)).map(|it| &it.version);
     let earlier = served.take_while(|it| *it != current).last();

@@ -1,4 +1,5 @@
-//! `baton server add`: lets machines into the mesh as far as they are not in it, prepares them, and puts them into a group.
+//! `baton server add`: admits new machines to the mesh, provisions the servers, and adds them to a
+//! group.
 
 use std::path::PathBuf;
 
@@ -86,7 +87,7 @@ pub async fn run(
         let name = without_user(host);
         settings.servers.contains(name) && !view.held.contains_key(name)
     };
-    // A laptop has given the warning before it passed the command on.
+    // If the command is relayed, the laptop has already printed this warning.
     if !separate_files && !relay::is_relayed() && !hosts.iter().all(serves_already) {
         let holds_back =
             !as_is && status.level.as_ref().is_some_and(|level| level.mesh >= Level::SEVENTH.0);
@@ -182,9 +183,10 @@ pub async fn run(
     Ok(Exit::Done)
 }
 
-/// Says that a further server would not have the files of the group's only one.
+/// Warns that a new server will not have the files that are stored on the group's only server.
 async fn warn_of_local_data(mesh: &MeshHandle, group: &GroupName, holds_back: bool) {
-    // An older daemon has no answer. The end of the command then warns of the separate files.
+    // An older daemon does not support this step. The warning at the end of the command then covers
+    // the separate files.
     let effects = mesh
         .run_step::<SettingsEffects>(SetupStep::Effects(group.clone()))
         .await
@@ -203,7 +205,8 @@ async fn warn_of_local_data(mesh: &MeshHandle, group: &GroupName, holds_back: bo
     ));
 }
 
-/// Refuses servers that lack what the group's release needs, before they count for the group.
+/// Rejects servers that do not meet the requirements of the group's release, before they count as
+/// its members.
 async fn check_requirements(
     globals: &GlobalOptions,
     group: &GroupName,

@@ -1,4 +1,4 @@
-//! `baton server`: lists and changes the members.
+//! `baton server`: lists, adds, replaces, removes and quarantines the servers of the mesh.
 
 mod add;
 mod prepare;
@@ -95,7 +95,6 @@ pub enum ServerSubcommand {
     },
 }
 
-/// Lists the members, or changes one.
 pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let client = globals.client();
     match arguments.command {
@@ -158,7 +157,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
             });
             let balances =
                 status.groups.iter().any(|group| group.watchers.contains(&node.to_string()));
-            // Its node would take the word back within a second.
+            // If the server is reachable, its daemon would revoke the statement within a second.
             if !holds_lease
                 && status.silent.is_some_and(|it| !it.contains(&node.to_string()))
                 && client.nodes().await?.iter().any(|it| it.name == node.as_str())
@@ -201,15 +200,16 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     Ok(Exit::Done)
 }
 
-/// Returns the places of a server that hold data of users, and the lines that name them. Nothing here may hold up a removal, which says
-/// itself what is wrong.
+/// Returns the paths on a server that hold user data, and a message that lists them. Errors are
+/// ignored: they must not block the removal, which reports its own errors.
 async fn user_data_on(client: &ApiClient, node: &NodeName) -> (Vec<String>, String) {
     let data = client.server_data(node).await.unwrap_or_default();
     let lines = warning(node.as_str(), &data).unwrap_or_default();
     (data.places, lines)
 }
 
-/// Removes a server. Returns whether the mesh has no quorum to record that, so that its servers have only cut off the node.
+/// Removes a server. Returns `true` if the mesh has no quorum to record the removal, in which case
+/// its servers have only disconnected the node.
 async fn remove(client: &ApiClient, node: &NodeName) -> Result<bool, CommandError> {
     let request = AdminRequest { person: user_name() };
     let accepted = client.remove_node(&node, &request).await?;

@@ -1,4 +1,4 @@
-//! `baton server prepare`: the preparation for a group, on the server itself.
+//! `baton server prepare`: provisions the local server for a group, or undoes that with `--undo`.
 
 use std::path::PathBuf;
 
@@ -202,7 +202,8 @@ pub async fn run(
     Ok(Exit::Done)
 }
 
-/// Returns the group's definition, and the role of this server. One that has none yet is to run the service.
+/// Returns the group's settings and this server's role, from the mesh. A server without a role is
+/// assumed to run the service.
 async fn query_settings_and_role(
     globals: &GlobalOptions,
     group: &GroupName,

@@ -1,4 +1,5 @@
-//! `baton server prepare --file`: prepares this server for the roles that a group's document gives it. Ansible, Puppet and Chef run this.
+//! `baton server prepare --file`: provisions this server for the roles that a group's document
+//! assigns to it. It is meant for Ansible, Puppet and Chef.
 
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{CommandError, CommandResult, Exit};
@@ -19,7 +20,6 @@ use crate::provision::settings::await_joined;
 use crate::ssh::steps::{MeshHandle, SetupStep};
 use crate::terminal::output::{eprint_line, print_done};
 
-/// Arguments of the command.
 pub struct PrepareFromFile {
     pub document: GroupDocument,
     pub site: DomainOptions,
@@ -33,7 +33,7 @@ impl PrepareFromFile {
     pub async fn run(self, globals: &GlobalOptions) -> CommandResult {
         let (Self { document, site, .. }, group) = (&self, &self.document.name);
         site.check_matches_document(document)?;
-        // The same run of Ansible may just have restarted the daemon.
+        // The same Ansible run may have just restarted the daemon.
         await_joined(globals, group, &[]).await?;
         let (status, current) =
             (globals.client().status().await?, local_roles(globals, group).await?);
@@ -95,7 +95,8 @@ impl PrepareFromFile {
             );
             return Ok(Exit::Done);
         }
-        // A daemon that reads the group's table joins it, which the order that names this server does in good time.
+        // A daemon that reloads with the group's table joins the group. A new server must not do
+        // that yet: it joins when the group change that names it is submitted.
         let server = ProvisionTarget {
             name: local_name.to_string(),
             access: here,
@@ -122,14 +123,15 @@ impl PrepareFromFile {
         Ok(Exit::Done)
     }
 
-    /// Refuses a file before it changes this server, if `group apply` would refuse it afterwards.
+    /// Rejects a file that `group apply` would reject later, before it changes this server.
     async fn check_change(&self, globals: &GlobalOptions) -> Result<(), CommandError> {
         let (client, mut after) = (globals.client(), self.document.clone());
         let DocumentView { exists, generation, document: before } =
             client.document(&after.name).await?;
         let nodes = client.nodes().await?;
         let has_joined = |name: &NodeName| nodes.iter().any(|node| node.name == name.as_str());
-        // Puppet and Chef bring the servers in any order.
+        // Puppet and Chef set up the servers in any order, so some may not have joined the mesh
+        // yet.
         let is_complete =
             after.servers.union(&after.balancers).chain(&after.builder).all(has_joined);
         after.own_certificate &= !after.domains.is_empty();

@@ -1,4 +1,4 @@
-//! `baton server replace`: gives the roles of a dead server to a new machine.
+//! `baton server replace`: transfers the roles of a dead server to a new machine.
 
 use std::path::PathBuf;
 
@@ -90,7 +90,7 @@ async fn replace_over_ssh(
     )
     .await?;
     let mut lines = Vec::new();
-    // If the name is that of the new machine, an earlier attempt has got this far.
+    // If the name already belongs to the new machine, an earlier attempt has completed this step.
     let is_repeated = match (existing, new.member_id(&mesh).await?) {
         (Some(old), Some(id)) if old.id == id && !old.connected => {
             return Err(CommandError::refused(format!(
@@ -143,7 +143,8 @@ async fn replace_over_ssh(
     )
     .await?;
     if let Some(setup) = old.and(status.local_setups.get(name.as_str())) {
-        // A later step may fail, and the mesh forgets this with the old server.
+        // Print this now: a later step may fail, and the mesh forgets the old server's setup when
+        // it is removed.
         lost_setup_warnings(&mesh, (name, &successor), setup)
             .await
             .iter()
@@ -178,7 +179,8 @@ async fn replace_over_ssh(
     Ok(())
 }
 
-/// Returns what the new machine needs for a group; `None` if only the files of its servers describe that group.
+/// Builds the provisioning request of the new machine for one group. Returns `None` if the group is
+/// defined only in the `node.toml` of its servers.
 async fn provisioning_request(
     source: GroupSnippets<'_>,
     old: &RoleAssignment,
@@ -203,7 +205,8 @@ async fn provisioning_request(
     Ok(Some(blueprint.request(&old.group, role)))
 }
 
-/// Names the followers and notifications of the old server. Their tokens and addresses were only on its disk.
+/// Returns warnings about the followers and notifications of the old server. They cannot be
+/// restored, because their tokens and addresses were only on its disk.
 async fn lost_setup_warnings(
     mesh: &MeshHandle,
     (old, new): (&NodeName, &NodeName),
@@ -253,7 +256,7 @@ struct ReplaceResult {
     permit: Option<String>,
 }
 
-/// Removes a dead server, and prints a token for a machine that a person sets up by hand.
+/// Removes a dead server, and prints a join token for a machine that the admin sets up by hand.
 async fn replace_with_token(globals: &GlobalOptions, name: &NodeName) -> Result<(), CommandError> {
     let client = globals.client();
     let status = client.status().await?;
@@ -274,7 +277,8 @@ async fn replace_with_token(globals: &GlobalOptions, name: &NodeName) -> Result<
     Ok(())
 }
 
-/// Refuses to replace a server that is alive. In a large mesh, only the leader is connected to every node.
+/// Refuses to replace a server that is alive. In a large mesh, only the leader is connected to
+/// every node.
 fn check_dead(status: &MeshStatus, node: &NodeView) -> Result<(), CommandError> {
     let name = &node.name;
     if node.connected {

@@ -1,6 +1,5 @@
-//! `baton top`: the mesh in a terminal, live.
-//!
-//! * `views`: lines of each view; `traffic`: numbers of each version; `terminal`: the screen and the keys
+//! `baton top`: a live view of the mesh in the terminal, with keys that control the rollout of the
+//! selected group.
 
 mod terminal;
 mod traffic;
@@ -21,10 +20,8 @@ use crate::terminal::signals::Signals;
 use terminal::Terminal;
 use views::View;
 
-/// Pause between two updates.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Keys of the orders.
 const ACTION_KEYS: [(char, RolloutOperation); 5] = [
     ('p', RolloutOperation::Pause),
     ('r', RolloutOperation::Resume),
@@ -60,7 +57,7 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
     let (mut signals, mut terminal) =
         (Signals::catch()?, Terminal::open().map_err(CommandError::error)?);
     let mut top = TopState::new(overview);
-    // In a task of its own, so that keys also work while the daemon does not answer.
+    // Poll in a separate task, so that the keys work while the daemon does not respond.
     let (sender, mut updates) = tokio::sync::mpsc::channel(1);
     let client = globals.client();
     tokio::spawn(async move {
@@ -81,19 +78,18 @@ pub async fn run(globals: &GlobalOptions) -> CommandResult {
     }
 }
 
-/// State of the screen.
 struct TopState {
     overview: Overview,
-    /// Reason why the overview is old.
+    /// The error of the last refresh, if it failed. `overview` is then stale.
     refresh_error: Option<String>,
     view: View,
-    /// Name of the group that orders are for.
+    /// The selected group, to which the action keys apply.
     group: Option<String>,
     scroll: usize,
     footer: Footer,
 }
 
-/// Content of the last lines.
+/// What the bottom of the screen shows.
 enum Footer {
     KeyHelp,
     Confirmation { group: String, title: String, action: RolloutAction },
@@ -161,7 +157,7 @@ impl TopState {
         Some(Footer::Confirmation { group: rollout.group.clone(), title: rollout.title(), action })
     }
 
-    /// Returns the lines of a screen of this height and width.
+    /// Renders the lines of a screen of the given size.
     fn render(&mut self, (height, width): (usize, usize)) -> Vec<String> {
         let tab = |(key, view, name): (char, View, &str)| match view == self.view {
             true => style(format!(" {key} {name} ")).reverse().to_string(),
@@ -215,7 +211,7 @@ impl TopState {
     }
 }
 
-/// Gives an order, and returns the answer in words.
+/// Submits an action, and returns the message for the footer.
 async fn submit_action(globals: &GlobalOptions, group: &str, action: RolloutAction) -> String {
     let label = action.label();
     let request = ActionRequest { order: action.order, state: action.state, person: user_name() };

@@ -1,4 +1,4 @@
-//! Terminal that shows one screen at a time, and is restored afterwards.
+//! Full-screen terminal output and key input for `baton top`.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -6,11 +6,11 @@ use console::{Key, Term, truncate_str};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
 
-/// Switches to the alternate screen without a cursor, and back.
+/// Escape sequences that switch to the alternate screen and hide the cursor, and that undo both.
 const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
 
-/// Terminal of this process, until the value is dropped.
+/// The terminal in full-screen mode. Dropping this value restores it.
 pub(super) struct Terminal {
     term: Term,
     original_mode: Termios,
@@ -26,7 +26,8 @@ impl Terminal {
         let (term, before) = (Term::stdout(), tcgetattr(io::stdin())?);
         let (reader, (sender, keys)) = (term.clone(), mpsc::channel(16));
         std::thread::spawn(move || {
-            // After the last key, this thread must not put the terminal into raw mode again.
+            // Stop after a quit key, because another read would put the terminal into raw mode
+            // again.
             while let Ok(key) = reader.read_key_raw() {
                 let is_last = matches!(key, Key::Char('q') | Key::CtrlC);
                 if sender.blocking_send(key).is_err() || is_last {
@@ -49,7 +50,7 @@ impl Terminal {
         self.keys.recv().await
     }
 
-    /// Writes over the last screen. Clearing it first would flicker.
+    /// Overwrites the previous frame, because clearing the screen first would flicker.
     pub(super) fn draw(&self, lines: &[String]) -> io::Result<()> {
         let (height, width) = self.size();
         let line = |(row, text): (usize, &String)| {

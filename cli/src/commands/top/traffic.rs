@@ -1,20 +1,20 @@
-//! Numbers of each version of a group, with small charts of text.
+//! Request counts for each version of a group, with sparklines.
 
 use baton_api::view::{GroupView, VersionTraffic};
 use baton_rollout::agent::request_counts::RequestCount;
 
 use super::views::wrap;
 
-/// Characters of a sparkline, from few requests to the most.
+/// Sparkline characters, from lowest to highest.
 const HEIGHTS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// Length of a sparkline. Two of them fit into a terminal of 80 columns.
+/// Length of a sparkline, chosen so that two fit into 80 columns.
 const CELLS_MAX: usize = 24;
 
 /// Width that two sparklines need with their labels.
 const SPARKLINES_WIDTH: usize = 2 * CELLS_MAX + "  requests   failed ".len();
 
-/// Returns the traffic of the rollout under way, or else that of the last minute.
+/// Renders the traffic of the active rollout, or of the last minute if there is none.
 pub(super) fn render(group: &GroupView, width: usize) -> Vec<String> {
     let under_way = group.last_rollout.as_ref().filter(|it| !it.over);
     let (versions, period) = match under_way.and_then(|it| it.traffic.as_ref()) {
@@ -39,7 +39,8 @@ pub(super) fn render(group: &GroupView, width: usize) -> Vec<String> {
     lines
 }
 
-/// Draws all requests of a version and the failed ones on one scale, over a time of so many steps.
+/// Draws the total and the failed requests of a version on the same scale, over `steps` time steps.
+/// Returns `None` if there are no requests.
 fn sparklines(traffic: &VersionTraffic, steps: usize) -> Option<String> {
     let steps_per_cell = steps.div_ceil(CELLS_MAX).max(1);
     let mut cells: Vec<RequestCount> =

@@ -1,4 +1,4 @@
-//! Views of `baton top`, as lines with colors.
+//! Renders the views of `baton top` as colored lines.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,9 @@ use super::traffic;
 use crate::terminal::output::{or_dash, single_line, table};
 use crate::views::{audit_table, format_gate, rollouts_table};
 
-/// Number of servers up to which each is named. In a larger group, each is one sign.
+/// In a group with more servers than this, each server is shown as one symbol, without its name.
 const LISTED_SERVERS_MAX: usize = 30;
 
-/// Length of a progress bar.
 const PROGRESS_BAR_WIDTH: usize = 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +34,7 @@ impl View {
         ('4', Self::Audit, "audit log"),
     ];
 
-    /// Returns the lines of the view. `selected` is the group that orders are for.
+    /// `selected` is the group to which the action keys apply.
     pub(super) fn render(
         self,
         overview: &Overview,
@@ -130,7 +129,8 @@ fn render_overview(overview: &Overview, selected: Option<&str>, width: usize) ->
     lines
 }
 
-/// Returns the color of the verdict. Only a problem is red, and only a mesh that baton sees in full is green.
+/// Returns the color of the summary line. It is red only for a problem, and green only if baton can
+/// see the whole mesh.
 fn summary_color(status: &MeshStatus) -> Option<Color> {
     let rollouts = || status.groups.iter().flat_map(|it| &it.last_rollout);
     let colors = [
@@ -158,7 +158,7 @@ fn render_rollout(view: &RolloutView, width: usize) -> Vec<String> {
     texts.iter().flat_map(|text| wrap(text, width)).collect()
 }
 
-/// Returns the servers of a group, zone by zone.
+/// Renders the servers of a group by zone.
 fn render_zones(overview: &Overview, group: &GroupView, width: usize) -> Vec<String> {
     let is_large = group.members > LISTED_SERVERS_MAX;
     let (mut zones, mut counts) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, usize>::new());
@@ -197,7 +197,7 @@ fn state_label(service: &ServiceView) -> String {
     }
 }
 
-/// Returns one character for the state of a service, which also works without its color.
+/// Returns a symbol for the state of a service. The symbols can be told apart without color.
 fn state_symbol(group: &GroupView, service: &ServiceView) -> String {
     let (symbol, color) = match service.state {
         ServiceState::Serving if group.runs_other_version(service) => ("▲", Color::Cyan),

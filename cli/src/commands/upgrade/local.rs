@@ -1,4 +1,6 @@
-//! Upgrade of this server, under a permit. The old package is kept, and installed again if the new daemon does not come back.
+//! `baton upgrade --here`: upgrades the local server under a permit.
+//!
+//! The old package is kept, and is installed again if the new daemon does not come up.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -19,22 +21,24 @@ use crate::ssh::{Input, run_local, shell_quote};
 use crate::terminal::output::eprint_line;
 use crate::terminal::signals::Signals;
 
-/// Returns a file of the data directory that holds an earlier baton: `replaced` during an upgrade, and `previous` once the new version
-/// works. rpm cannot give back a package, but a program of its time can install itself.
+/// Returns the path of a backup of baton in the data directory. `name` is `replaced` during an
+/// upgrade, and `previous` once the new version works.
+///
+/// Without dpkg, the backup is the binary: rpm cannot rebuild an installed package, but the binary
+/// can install itself.
 fn backup_path(globals: &GlobalOptions, system: &ServerPlatform, name: &str) -> PathBuf {
     let ending = if system.manager == PackageManager::Dpkg { ".deb" } else { "-baton" };
     globals.data_dir.join(format!("{name}{ending}"))
 }
 
-/// Time to wait for the permit.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-/// Time for a daemon to start, and to reach the leader. This includes an election.
+/// How long a daemon may take to start and reach the leader, including an election.
 const DAEMON_START_TIMEOUT: Duration = Duration::from_secs(45);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Installs the package, unless its program is installed already.
+/// Installs the package, unless its binary is installed already. Resumes an interrupted upgrade.
 pub(super) async fn run(
     globals: &GlobalOptions,
     system: &ServerPlatform,
@@ -50,7 +54,8 @@ pub(super) async fn run(
     let [old, previous] = ["replaced", "previous"].map(|name| backup_path(globals, system, name));
     let mut open = status.maintenance.iter().filter(|it| it.node == server && it.is_upgrade());
     let interrupted = open.next();
-    // An upgrade stops no service, so it does without a permit that no cap could ever give.
+    // If this is the only server of a group, no cap could ever allow a permit. An upgrade stops no
+    // service, so it proceeds without one.
     let is_alone =
         interrupted.is_none() && group_relying_on(&globals.client(), &server).await?.is_some();
     let was_begun = interrupted.is_some() || (is_alone && old.exists());
@@ -64,7 +69,9 @@ pub(super) async fn run(
         !matches!(maintenance.state, MaintenanceState::Failed | MaintenanceState::Returning)
     };
     let is_up_to_date = is_installed(globals, package);
-    // Otherwise the installed baton is whole, and a copy from an earlier upgrade may be of the version before it.
+    // Assume a half-installed package only if an upgrade was interrupted while installing.
+    // Otherwise the installed baton is intact, and a leftover backup may be of an even older
+    // version.
     let is_half_installed = is_up_to_date.is_err()
         && (interrupted.filter(holds_permit).is_some() || (is_alone && was_begun));
     let is_up_to_date = !is_half_installed && is_up_to_date?;
@@ -90,7 +97,8 @@ pub(super) async fn run(
             None
         }
         (false, _) => {
-            // The copy is complete before anything changes. Without a permit, it must not replace that of an earlier attempt.
+            // Finish the backup before anything changes. It replaces the backup of an earlier
+            // attempt only once the permit is granted.
             let copy = copy_installed(&globals.data_dir, system)?;
             let id = match interrupted.filter(is_usable) {
                 Some(it) => Some(
@@ -111,7 +119,7 @@ pub(super) async fn run(
                     Some(take_permit(globals, &mut signals, &server, work, PERMIT_TIMEOUT).await?)
                 }
             };
-            // A program that is open for writing cannot run.
+            // Close the file, because a binary that is open for writing cannot be executed.
             let kept = copy.persist(&old).map(drop).map_err(|it| it.error);
             let installed = match kept.and_then(|()| File::open(&globals.data_dir)?.sync_all()) {
                 Ok(()) => install(globals, package).await,
@@ -132,13 +140,14 @@ pub(super) async fn run(
         "{server} runs baton {version}, and keeps {which} package as {}",
         previous.display()
     ));
-    // The command that has started this one may be too old to say it.
+    // The baton that has started this command may be too old to print the level.
     let level = globals.client().status().await?.level;
     level.and_then(|level| level.describe_next_raise()).inspect(|outlook| eprint_line(outlook));
     Ok(Exit::Done)
 }
 
-/// Checks what a permit would ensure: the mesh keeps its voters, and no other work is under way.
+/// Checks what a permit would guarantee: all servers are reachable, and no rollout or maintenance
+/// is under way.
 fn check_safe_without_permit(status: &MeshStatus) -> Result<(), CommandError> {
     let moving =
         status.groups.iter().find(|group| group.rollout.is_some_and(|state| !state.is_finished()));
@@ -156,7 +165,8 @@ fn check_safe_without_permit(status: &MeshStatus) -> Result<(), CommandError> {
     })
 }
 
-/// Waits for an upgrade that still runs, as in another terminal. It would look like an interrupted one, and be installed twice.
+/// Takes the upgrade lock, and waits if another upgrade holds it. Without the lock, a running
+/// upgrade would look interrupted, and the package would be installed twice.
 fn lock_upgrade(globals: &GlobalOptions) -> Result<File, CommandError> {
     let path = globals.data_dir.join("upgrade.lock");
     let failed = |error| CommandError::error(format!("{}: {error}", path.display()));
@@ -168,8 +178,9 @@ fn lock_upgrade(globals: &GlobalOptions) -> Result<File, CommandError> {
     Ok(lock)
 }
 
-/// Makes the package that was replaced the one to go back to, and returns whether it did. After the way back, `previous` stays as it
-/// is: otherwise the same command, repeated, would install the version that the person has just left.
+/// Renames the backup `old` to `previous`, and returns whether it did. After a downgrade,
+/// `previous` is left unchanged: otherwise repeating the command would reinstall the version that
+/// the admin has just left.
 fn rotate_backup(
     globals: &GlobalOptions,
     server: &str,
@@ -186,7 +197,7 @@ fn rotate_backup(
     )
 }
 
-/// Compares the programs, too, because two builds may have the same version.
+/// Compares the binaries too, because two builds may have the same version.
 fn is_installed(globals: &GlobalOptions, package: &Package) -> Result<bool, CommandError> {
     let system = ServerPlatform::detect_local()?;
     if system.installed_version.is_none() {
@@ -223,10 +234,12 @@ fn copy_installed(
     })
 }
 
-/// Installs a package, which restarts the daemon, and waits until the leader hears the new one.
+/// Installs a package, which restarts the daemon, and waits until the new daemon has reported to
+/// the leader.
 async fn install(globals: &GlobalOptions, package: &Package) -> Result<(), String> {
     let input = Input::File(package.open().map_err(|failed| failed.message)?);
-    // In a session of its own, so that neither Ctrl-C nor a lost login interrupts the package manager.
+    // Use a new session, so that neither Ctrl-C nor a lost ssh connection interrupts the package
+    // manager.
     let script =
         format!("exec setsid --wait sh -c {}", shell_quote(&package.kind.install_script()));
     let output = tokio::task::block_in_place(|| run_local(&script, input));
@@ -246,7 +259,8 @@ async fn install(globals: &GlobalOptions, package: &Package) -> Result<(), Strin
     }
 }
 
-/// Returns whether a leader has answered, and has a report of this node. Older versions tell only the first.
+/// Returns whether a leader has responded and has a report from this node. With older versions,
+/// only the first can be checked.
 fn is_seen_by_leader(status: &MeshStatus) -> bool {
     let is_silent = status.silent.iter().flatten().any(|name| Some(name) == status.node.as_ref());
     status.there_twice.is_some() && !is_silent
@@ -262,7 +276,8 @@ async fn roll_back(
     eprint_line(&format!("the upgrade of {server} has failed: {reason}"));
     let installed = match Package::read(old) {
         _ if !old.exists() => Ok(()),
-        // Nothing may have changed, for example because another package manager runs.
+        // The old package may still be installed, for example if another package manager held the
+        // lock.
         Ok(package) if is_installed(globals, &package).unwrap_or(false) => Ok(()),
         Ok(package) => install(globals, &package).await,
         Err(failed) => Err(failed.message),

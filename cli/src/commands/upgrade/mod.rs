@@ -1,6 +1,7 @@
-//! `baton upgrade`: installs a package of baton on all servers, one after the other.
+//! `baton upgrade`: installs a baton package on all servers, one at a time.
 //!
-//! This file chooses the order and reaches the servers. On each of them, the new program then runs `here`.
+//! This module orders the servers and logs in to them. On each server, the new binary then runs
+//! `baton upgrade --here`.
 
 mod local;
 
@@ -20,8 +21,11 @@ use crate::ssh::steps::MeshHandle;
 use crate::ssh::{self, SshSession, parse_destination};
 use crate::terminal::output::{eprint_line, print_done};
 
-/// Runs the program of a package that is unpacked on a server. A program that does not work there fails before anything has changed. If
-/// it is too old to have this command, the installed one runs. That also goes back to the kept package, which 0.5.0 would overwrite.
+/// Script that runs the binary of an unpacked package on a server. A binary that does not work
+/// there fails before anything has changed.
+///
+/// The installed binary runs instead in two cases: if the new one is too old to have `upgrade`, and
+/// for a downgrade to the kept package, which baton 0.5.0 would overwrite.
 const UPGRADE_SCRIPT: &str = r#""$program" --version >/dev/null
 "$program" help upgrade >/dev/null 2>&1 || program=/usr/bin/baton
 for kept in /var/lib/baton/previous.deb /var/lib/baton/previous-baton; do
@@ -128,7 +132,7 @@ pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult
     Ok(Exit::Done)
 }
 
-/// Refuses a package whose daemon the mesh would refuse.
+/// Rejects a package that is too old for the level of the mesh, which would reject its daemon.
 fn check_level(
     globals: &GlobalOptions,
     status: &MeshStatus,
@@ -139,20 +143,22 @@ fn check_level(
     if needed == Level::LOWEST {
         return Ok(());
     }
-    // Not in the directory for temporary files, where programs may be forbidden to run.
+    // Avoid the temporary directory, which may be mounted `noexec`.
     let parent = if server.is_some() { Path::new("/var/lib") } else { &globals.data_dir };
     let query = format!(
         r#""$program" --version >/dev/null; "$program" level highest || echo {}"#,
         Level::LOWEST
     );
     let script = package.kind.unpack_script(&ssh::shell_quote(&parent.to_string_lossy()), &query);
-    // This machine may have another system or processor than the package needs.
+    // Run the binary on the server, because this machine may have another OS or CPU than the
+    // package needs.
     let input = ssh::Input::File(package.open()?);
     let output = match server {
         Some(server) => server.run(&script, input)?,
         None => ssh::run_local(&script, input)?,
     };
-    // A program that does not run fails on its first server, with its own error.
+    // If the binary does not run at all, the upgrade of the first server reports that with a better
+    // error.
     match output.stdout.trim().parse::<Level>() {
         Ok(highest) if highest < needed => Err(CommandError::refused(format!(
             "this package is too old: it understands level {highest}, and the mesh has risen to level {needed}. Nothing was changed"
@@ -178,7 +184,8 @@ fn check_idle(status: &MeshStatus) -> Result<(), CommandError> {
     Err(CommandError { message, exit: Exit::Conflict })
 }
 
-/// Returns the names of the servers. Those that matter least go first, and the leader last, so that one election is enough.
+/// Returns the servers in upgrade order: non-voters first and the leader last, so that one election
+/// is enough.
 async fn upgrade_order(
     mesh: &MeshHandle,
     status: &MeshStatus,
@@ -195,10 +202,10 @@ async fn upgrade_order(
     Ok(nodes.into_iter().map(|node| node.name).collect())
 }
 
-/// Name of a server, with its login unless it is this one.
+/// A server's name and its ssh connection, which is `None` for the local server.
 type UpgradeTarget = (String, Option<Arc<SshSession>>);
 
-/// Logs in to all other servers, so that the upgrade does not begin if it cannot end.
+/// Logs in to all other servers first, so that an upgrade that cannot finish does not start.
 fn connect_all(
     globals: &GlobalOptions,
     (mesh, status): (&MeshHandle, &MeshStatus),
@@ -236,14 +243,14 @@ fn connect_all(
     names.into_iter().map(connect).collect()
 }
 
-/// Upgrades another server, or this one.
+/// Upgrades `remote`, or the local server if it is `None`.
 fn upgrade_server(
     globals: &GlobalOptions,
     remote: Option<&SshSession>,
     package: &Package,
 ) -> Result<(), CommandError> {
     let (input, script) = (package.open()?, package.kind.unpack_script(DATA_DIR, UPGRADE_SCRIPT));
-    // The audit log gets the name of the person, which on a laptop is that of the login.
+    // Pass on the admin's name for the audit log. From a laptop, the ssh login already provides it.
     let script = match globals.laptop {
         Some(_) => script,
         None => format!("export SUDO_USER={}\n{script}", ssh::shell_quote(&user_name())),

@@ -1,8 +1,10 @@
+//! Tests of reading packages and selecting one for a server.
+
 use super::*;
 use crate::package::binary::GlibcVersion;
 use crate::package::{PackageContents, PackageFormat};
 
-/// Writes the files of a release with a small program, which claims to be for this processor.
+/// Writes a package in each format. They hold a small binary whose header claims this architecture.
 fn write_packages(directory: &Path, processor: Architecture) -> Vec<PathBuf> {
     let mut program = BatonBinary::read(Path::new("/bin/true")).unwrap();
     let machine =

@@ -1,4 +1,4 @@
-//! Options that name the other servers, and the first login on each of them.
+//! Options that name the servers to set up, and the first login on each of them.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -41,7 +41,8 @@ pub struct SetupOptions {
 }
 
 impl SetupOptions {
-    /// Logs in to machines that are to become members, and checks their systems and names. Changes nothing.
+    /// Logs in to machines that are to become members, and checks their systems and names. Changes
+    /// nothing.
     pub async fn connect_and_check(
         globals: &GlobalOptions,
         mesh: &MeshHandle,
@@ -56,7 +57,8 @@ impl SetupOptions {
         Ok(new)
     }
 
-    /// Logs in to machines that are to get into the mesh. Changes nothing.
+    /// Checks that `mesh` can admit new members, and logs in to the `new` machines. Changes
+    /// nothing.
     pub async fn connect_to_admit(
         globals: &GlobalOptions,
         mesh: &MeshHandle,
@@ -73,7 +75,7 @@ impl SetupOptions {
         if globals.laptop.is_some() { new.connect_from_laptop() } else { new.connect().await }
     }
 
-    /// Returns one host with this role.
+    /// Returns the options for one host with this role.
     pub fn for_host(host: String, role: MemberRole, package: Vec<PathBuf>) -> Self {
         match role {
             MemberRole::Member => Self::for_members(vec![host], package),
@@ -83,7 +85,7 @@ impl SetupOptions {
         }
     }
 
-    /// Returns these hosts, as `--with` names them.
+    /// Returns the options that `--with` would give for these hosts.
     pub fn for_members(members: Vec<String>, package: Vec<PathBuf>) -> Self {
         Self { members, witnesses: Vec::new(), inventory: None, limit: Vec::new(), package }
     }
@@ -93,12 +95,12 @@ impl SetupOptions {
         self.members.is_empty() && self.witnesses.is_empty() && self.inventory.is_none()
     }
 
-    /// Makes these hosts the first members.
     pub fn prepend_members(&mut self, hosts: &[String]) {
         self.members.splice(..0, hosts.iter().cloned());
     }
 
-    /// Like [`Self::connect`], on a laptop. The logins take turns, because each may ask the person.
+    /// Like [`Self::connect`], on a laptop. Logs in to one server at a time, because each login may
+    /// prompt the user.
     pub fn connect_from_laptop(self) -> Result<ServerSetup, CommandError> {
         let hosts = self.hosts()?;
         let packages = Arc::new(PackageSet::load(&self.package)?);
@@ -127,7 +129,7 @@ impl SetupOptions {
         }
     }
 
-    /// Finds the package and logs in to each server, before anything is changed.
+    /// Loads the packages and logs in to each server. Changes nothing.
     pub async fn connect(self) -> Result<ServerSetup, CommandError> {
         let hosts = self.hosts()?;
         let packages = Arc::new(PackageSet::load(&self.package)?);
@@ -166,7 +168,7 @@ impl SetupOptions {
         Err(CommandError::refused(format!("{}\nNothing was changed", lines.join("\n"))))
     }
 
-    /// Returns the named servers or those of the inventory, each once.
+    /// Returns the servers from the options or the inventory, without duplicates.
     fn hosts(&self) -> Result<Vec<SetupHost>, CommandError> {
         let named = |names: &[String], role| {
             names.iter().map(|name| SetupHost::from_destination(name, role)).collect::<Vec<_>>()
@@ -184,24 +186,24 @@ impl SetupOptions {
     }
 }
 
-/// Prints ids that together belong to one machine. Copies of a virtual machine can share all but the id of the boot, and containers
-/// only that one.
+/// Prints ids that together identify one machine. No single id is enough: clones of a virtual
+/// machine can share all but the boot id, and containers on one host share the boot id.
 const IDENTITY_SCRIPT: &str =
     "cat /etc/machine-id /proc/sys/kernel/hostname /proc/sys/kernel/random/boot_id";
 
-/// Logs in to a server, unless it is this one.
+/// Logs in to a server. Returns no session if the server is this machine.
 async fn connect(host: SetupHost) -> Result<(SetupHost, Option<SshSession>), CommandError> {
     if tokio::task::block_in_place(|| host.is_local()) {
         return Ok((host, None));
     }
     let remote = SshSession::connect_unattended(host.login.clone())?;
-    // An address outside of this server may lead back to it.
+    // An address that is not local may still lead back to this machine.
     let remote_identity = remote.run(IDENTITY_SCRIPT, Input::Empty)?.stdout;
     let is_here = remote_identity == run_local(IDENTITY_SCRIPT, Input::Empty)?.stdout;
     Ok((host, (!is_here).then_some(remote)))
 }
 
-/// Checks the role of this server, which founds the mesh.
+/// Checks that this machine, which creates the mesh, is not meant to be a witness.
 fn check_founder(host: &SetupHost) -> Result<(), CommandError> {
     match host.role {
         MemberRole::Member => Ok(()),
@@ -212,7 +214,8 @@ fn check_founder(host: &SetupHost) -> Result<(), CommandError> {
     }
 }
 
-/// Names the command that brings the host keys of the person's own machine here.
+/// Returns a hint with the command that copies the known host keys from the admin's laptop to this
+/// server.
 fn known_hosts_advice() -> String {
     let system = rustix::system::uname();
     let (user, local) = (sudo_user(), system.nodename().to_string_lossy());

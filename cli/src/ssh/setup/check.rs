@@ -1,4 +1,4 @@
-//! Checks of all servers before any of them is changed: their systems, and their names.
+//! Checks the platforms and the names of all servers before any of them is changed.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use crate::terminal::output::eprint_line;
 /// Prints the name that a daemon takes by default.
 const HOST_NAME_SCRIPT: &str = "cut -d . -f 1 /proc/sys/kernel/hostname";
 
-/// Prints the name that the configuration of a server has, if any.
+/// Prints the name in a server's `node.toml`, if any.
 const CONFIGURED_NAME_SCRIPT: &str = r#"sed -n -e '/^ *\[/q' -e "s/^name *= *[\"']\([^\"']*\).*/\1/p" /etc/baton/node.toml 2>/dev/null"#;
 
-/// Gives the name in `$name` to a server that has none yet.
+/// Writes `$name` to `node.toml`, unless the server has a name or is already in a mesh.
 const SET_NAME_SCRIPT: &str = r#"set -e
 file=/etc/baton/node.toml
 if [ -e /var/lib/baton/mesh ] || grep -qs '^name *=' "$file"; then exit; fi
@@ -29,8 +29,8 @@ mv "$file.new" "$file"
 echo written"#;
 
 impl ServerSetup {
-    /// Refuses servers for which there is no package. Those that share a host name, with each other or with a member in `taken`, are to get
-    /// the names that the person has typed.
+    /// Rejects servers for which there is no package. A server whose host name clashes with another
+    /// new server, or with a name in `taken`, is named after the destination that the admin typed.
     pub fn check(mut self, taken: &[String]) -> Result<Self, CommandError> {
         let (mut failures, mut by_host_name) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         let mut taken = taken.to_vec();
@@ -70,7 +70,7 @@ impl ServerSetup {
         }
     }
 
-    /// Refuses machines that the mesh would not admit, because another member has the name that they are to get.
+    /// Rejects machines that the mesh would not admit, because a member already has their name.
     pub async fn check_names_are_free(&self, mesh: &MeshHandle) -> Result<(), CommandError> {
         let mut failures = Vec::new();
         for (host, remote) in &self.servers {
@@ -114,7 +114,7 @@ impl ServerSetup {
     }
 }
 
-/// Returns the name in a destination: its first label, or an IP address with dashes.
+/// Derives a node name from an ssh destination: the first DNS label, or the IP address with dashes.
 fn name_from_destination(destination: &str) -> Option<NodeName> {
     let host = without_user(destination).to_lowercase();
     match host.parse::<std::net::IpAddr>() {
@@ -123,7 +123,8 @@ fn name_from_destination(destination: &str) -> Option<NodeName> {
     }
 }
 
-/// Writes the name of a server into its configuration. Returns whether it has taken that name.
+/// Writes a server's name to its configuration. Returns `false` if the server keeps an existing
+/// name.
 pub(super) fn set_name(server: &SshSession, name: &NodeName) -> Result<bool, CommandError> {
     let output = server.run(&format!("name={name}\n{SET_NAME_SCRIPT}"), Input::Empty)?;
     if output.succeeded {

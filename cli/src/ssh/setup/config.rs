@@ -1,4 +1,5 @@
-//! Configuration of servers from the variable `baton_config` of an inventory. The Ansible role reads the same variable.
+//! Writes a server's `node.toml` from the inventory variable `baton_config`. The Ansible role reads
+//! the same variable.
 
 use std::io::Write as _;
 
@@ -9,8 +10,8 @@ use serde_json::Value;
 
 use crate::ssh::{Input, SshSession, last_line, run_local};
 
-/// Writes the configuration from standard input, and prints the result. A file with settings is kept. The file that the
-/// package brings has only comments.
+/// Writes the configuration from standard input, and prints what it did. An existing file is kept
+/// if it has any settings. The file from the package has only comments.
 const WRITE_CONFIG_SCRIPT: &str = r#"set -e
 file=/etc/baton/node.toml
 mkdir -p /etc/baton
@@ -27,18 +28,17 @@ else
   echo written
 fi"#;
 
-/// Result of writing a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfigWriteResult {
     /// The server has the new configuration.
     New,
     /// The server had the same configuration.
     Same,
-    /// The server has other settings, which were kept.
+    /// The server has different settings, which were kept.
     Kept,
 }
 
-/// Returns the text of a configuration file, or the reason why a daemon would not start with it.
+/// Converts the variable to the text of a `node.toml`. Fails if the daemon would reject that file.
 pub fn to_toml(variable: &Value) -> Result<String, String> {
     let text = toml::to_string(&to_toml_value(variable)).map_err(|error| error.to_string())?;
     let mut file = access::temporary_file(std::env::temp_dir(), "baton-")
@@ -50,8 +50,8 @@ pub fn to_toml(variable: &Value) -> Result<String, String> {
     Ok(text)
 }
 
-/// Converts a value as the template of the Ansible role does: baton's configuration has no numbers, and an empty entry in YAML
-/// is a group without settings.
+/// Converts a value as the Ansible role's template does. Numbers become strings, because baton's
+/// configuration has none, and an empty YAML entry becomes a group without settings.
 fn to_toml_value(value: &Value) -> toml::Value {
     match value {
         Value::Null => toml::Table::new().into(),
@@ -66,7 +66,8 @@ fn to_toml_value(value: &Value) -> toml::Value {
     }
 }
 
-/// Writes the configuration of a server, or of this one, unless it has settings already.
+/// Writes the configuration of `server`, or of this machine for `None`, unless it already has
+/// settings.
 pub fn write(server: Option<&SshSession>, text: &str) -> Result<ConfigWriteResult, CommandError> {
     let output = match server {
         Some(server) => server.run(WRITE_CONFIG_SCRIPT, Input::Text(text))?,

@@ -1,4 +1,5 @@
-//! Setup from a laptop, which stays outside the mesh: one of the servers founds it.
+//! Creates a mesh from a laptop. The laptop stays outside the mesh, so one of the servers becomes
+//! the founder.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::ssh::Input;
 use crate::ssh::steps::{MeshHandle, SetupStep};
 
 impl ServerSetup {
-    /// Founds the mesh on the first member, unless one has founded it already, or this directory knows it.
+    /// Creates the mesh on the first member, unless one of the servers has already created it, or
+    /// it is saved for this directory. Returns a handle to the founder.
     pub async fn create_mesh(
         &mut self,
         globals: &GlobalOptions,
@@ -45,7 +47,8 @@ impl ServerSetup {
         let configured = configure(globals, &host, Some(&remote))?;
         if current_mesh.is_none() {
             let output = remote.run(&format!("exec baton init {name} -o json"), Input::Empty)?;
-            // The key is never shown again, also if the daemon then fails to start.
+            // Print the recovery key even if the daemon then fails to start, because it is never
+            // shown again.
             serde_json::from_slice(output.stdout.as_bytes())
                 .iter()
                 .for_each(|it: &NewMesh| it.show(globals.output, &remote.host));
@@ -65,7 +68,8 @@ impl ServerSetup {
             &host,
             if current_mesh.is_none() { "has founded the mesh" } else { "was in the mesh already" },
         );
-        // From now on, `baton doctor` can say why another server does not get in.
+        // Save the founder right away, so that `baton doctor` can explain why another server fails
+        // to join.
         projects::update((&projects::current_directory()?, globals.mesh.as_ref()), |project| {
             if known.is_none() {
                 *project = Project::new(name, host.login.clone());
@@ -95,7 +99,7 @@ impl ServerSetup {
     }
 }
 
-/// Lets later commands in the present directory use these servers.
+/// Saves these servers for later commands in the current directory.
 pub(super) fn save_servers(
     globals: &GlobalOptions,
     servers: &[JoinedServer],

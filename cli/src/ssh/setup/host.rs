@@ -7,27 +7,23 @@ use baton_mesh::trust::certificate::MemberRole;
 use crate::ssh::login::Login;
 use crate::ssh::without_user;
 
-/// Server to set up.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SetupHost {
-    /// Login on the server.
     pub login: Login,
-    /// Role of the server in the mesh.
     pub role: MemberRole,
-    /// Configuration that an inventory has for the server.
+    /// Text of the `node.toml` from the inventory, if it has one.
     pub config: Option<String>,
-    /// Name that the server is to get in place of its host name.
+    /// Node name to use instead of the host name.
     pub name: Option<baton_base::id::NodeName>,
 }
 
 impl SetupHost {
-    /// Returns a server that is named like a destination of `ssh`.
     pub fn from_destination(destination: &str, role: MemberRole) -> Self {
         Self { login: destination.into(), role, config: None, name: None }
     }
 
-    /// Returns whether this is the server on which the command runs, by its names and addresses. An inventory has that
-    /// server, too.
+    /// Returns whether this host is the machine that runs the command, judging by its names and
+    /// addresses. An inventory usually lists that machine too.
     pub fn is_local(&self) -> bool {
         let system = rustix::system::uname();
         let local_name = system.nodename().to_string_lossy();
@@ -37,7 +33,7 @@ impl SetupHost {
         }
         let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
         let is_local_ip = |ip: IpAddr| match ip.is_loopback() {
-            // Another port of this machine may lead to a virtual machine, or through a tunnel.
+            // A custom port on loopback may lead to a virtual machine, or through a tunnel.
             true => self.login.port.is_none(),
             false => interfaces.iter().any(|interface| interface.ip() == ip),
         };

@@ -1,6 +1,8 @@
-//! `baton init --with` and `--inventory`: sets up servers over ssh, from the founder or from a laptop.
+//! `baton init --with` and `--inventory`: installs baton on servers over ssh, and joins them to the
+//! mesh. It runs on the founder (the mesh's first server) or on a laptop.
 //!
-//! Every step first finds out whether it is done already, so the command can be repeated after any failure.
+//! Each step first checks whether it is already done, so the command can be repeated after any
+//! failure.
 
 mod arguments;
 mod check;
@@ -35,17 +37,18 @@ pub use arguments::SetupOptions;
 use config::ConfigWriteResult;
 use host::SetupHost;
 
-/// Number of servers that are set up at the same time. All get the package from this server.
+/// Number of servers that are set up at the same time. All get the package from this machine.
 const CONCURRENCY: usize = 8;
 
-/// Time in which a daemon that has just started joins the groups of its configuration.
+/// How long a daemon that has just started may take to join the groups in its configuration.
 const GROUP_JOIN_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Next step if no server says yet what it runs.
+/// Next step to suggest if the mesh has no group yet.
 const NO_GROUP_HINT: &str = "next, in your project's directory: baton new. Or, if your service runs under systemd already: baton adopt UNIT -g GROUP (for a \
                     container: --container NAME)";
 
-/// Runs tasks, a few at a time. Returns the results and the failures, both in the order of the tasks.
+/// Runs tasks, a few at a time. Returns the results and the failures, both in the order of the
+/// tasks.
 async fn run_all<T, F>(tasks: Vec<F>) -> (Vec<T>, Vec<CommandError>)
 where
     T: Send + 'static,
@@ -64,15 +67,15 @@ where
     (results, failures)
 }
 
-/// Servers that accept commands.
+/// The servers to set up, after a successful login on each.
 pub struct ServerSetup {
     packages: Arc<PackageSet>,
-    /// Names of this server in the inventory.
+    /// Inventory entries that refer to this machine.
     local_hosts: Vec<SetupHost>,
     servers: Vec<(SetupHost, Arc<SshSession>)>,
-    /// Server on which a laptop has founded the mesh.
+    /// The server on which a laptop has created the mesh.
     founder: Option<JoinedServer>,
-    /// Whether the new members get keys for orders.
+    /// Whether the new members get keys for operator commands.
     gives_keys: bool,
     /// Whether this machine stays outside the mesh.
     is_from_laptop: bool,
@@ -90,12 +93,12 @@ struct SetupSummary {
 }
 
 impl ServerSetup {
-    /// Says whether the new members get keys for orders.
+    /// Sets whether the new members get keys for operator commands.
     pub fn with_keys(self, gives_keys: bool) -> Self {
         Self { gives_keys, ..self }
     }
 
-    /// Returns the id that the first machine has in the mesh, if it is a member.
+    /// Returns the first machine's node id, if it is a member.
     pub async fn member_id(&self, mesh: &MeshHandle) -> Result<Option<String>, CommandError> {
         match self.servers.first() {
             Some((_, remote)) if server::is_member(mesh, remote).await? => {
@@ -106,7 +109,8 @@ impl ServerSetup {
         }
     }
 
-    /// Writes the configuration that an inventory has for this server. Returns whether the daemon must read it.
+    /// Writes the inventory's configuration for this machine. Returns whether the daemon must
+    /// reload it.
     pub fn configure_local(&self, globals: &GlobalOptions) -> Result<bool, CommandError> {
         let mut is_new = false;
         for host in &self.local_hosts {
@@ -116,7 +120,7 @@ impl ServerSetup {
         Ok(is_new)
     }
 
-    /// Installs baton on each server and lets it into the mesh.
+    /// Installs baton on each server, and joins it to the mesh.
     async fn join_all(
         self,
         globals: &GlobalOptions,
@@ -132,7 +136,8 @@ impl ServerSetup {
             let message = format!("{}\nThen repeat this command", lines.join("\n"));
             return Err(CommandError { message, exit });
         }
-        // A laptop deploys through the first members, whichever of them answers.
+        // A laptop deploys through whichever of the first members responds, so they all need deploy
+        // keys.
         let deployers = if founder.is_some() { ENTRY_SERVERS_MAX } else { 0 };
         servers.splice(..0, founder);
         let mut unreachable_servers = mesh.status().await?.silent.unwrap_or_default();
@@ -141,7 +146,8 @@ impl ServerSetup {
             unreachable_servers
                 .retain(|name| new_logins.iter().all(|(new_name, _)| new_name != name));
         }
-        // A server is often added because another one has died.
+        // Ignore servers that were unreachable before: a server is often added because another one
+        // has died.
         let complete = || {
             if unreachable_servers.is_empty() {
                 SetupStep::Complete
@@ -150,7 +156,8 @@ impl ServerSetup {
             }
         };
         let completed = mesh.run_step(complete()).await;
-        // Also if a server is not reached from everywhere: a person corrects that without repeating this command.
+        // Hand out the keys even if some servers cannot reach each other. The admin can fix that
+        // without repeating this command.
         let keyed = if gives_keys { servers.as_slice() } else { &[] };
         let status = match (give_keys(globals, mesh, keyed, deployers).await, completed) {
             (Ok(true), _) => mesh.run_step(complete()).await?,
@@ -161,7 +168,7 @@ impl ServerSetup {
         Ok((servers, status))
     }
 
-    /// Lets the servers into the mesh, and returns the name that each has there, with the way to it.
+    /// Joins the servers to the mesh, and returns each one's name in the mesh with a handle to it.
     pub async fn add(
         self,
         globals: &GlobalOptions,
@@ -196,7 +203,7 @@ impl ServerSetup {
         names
     }
 
-    /// Lets the servers into the mesh, and says what comes next.
+    /// Joins the servers to the mesh, and prints a summary with the next step.
     pub async fn set_up(self, globals: &GlobalOptions, mesh: &MeshHandle) -> CommandResult {
         let (servers, status) = self.join_all(globals, mesh).await?;
         if let MeshHandle::Ssh(_) = mesh {
@@ -228,7 +235,8 @@ impl ServerSetup {
     }
 }
 
-/// Returns the members that are in no group, after they have had time to join theirs. The founder is left out, as it need not run a service.
+/// Returns the members that are in no group, after giving them time to join one. The founder is
+/// left out, because it need not run a service.
 async fn ungrouped_members(mesh: &MeshHandle, founder: &str) -> Result<Vec<String>, CommandError> {
     let deadline = Instant::now() + GROUP_JOIN_TIMEOUT;
     loop {
@@ -271,7 +279,6 @@ fn next_step(
     }
 }
 
-/// Server in the mesh.
 struct JoinedServer {
     host: SetupHost,
     remote: Arc<SshSession>,
@@ -301,7 +308,7 @@ fn install(
     Ok(installed)
 }
 
-/// Installs baton on a server, configures it, and lets the server into the mesh.
+/// Installs baton on a server, configures it, and joins it to the mesh.
 async fn set_up(
     (globals, mesh): (GlobalOptions, MeshHandle),
     packages: Arc<PackageSet>,
@@ -309,7 +316,8 @@ async fn set_up(
     remote: Arc<SshSession>,
 ) -> Result<JoinedServer, CommandError> {
     let installed = install(&globals, &packages, &host, &remote)?;
-    // This refuses a server of another mesh, whose configuration is not to be changed.
+    // Check this first: it fails for a server of another mesh, whose configuration must not be
+    // changed.
     let was_member = server::is_member(&mesh, &remote).await?;
     let configured = configure(&globals, &host, Some(&remote))?;
     if was_member {
@@ -321,10 +329,11 @@ async fn set_up(
     Ok(JoinedServer { host, remote, is_changed: configured || installed || !was_member })
 }
 
-/// Gives the members a key for orders, and the first `deployers` of them one that signs releases, too. Returns whether any server got one.
+/// Gives each member a key for operator commands. The keys of the first `deployers` members can
+/// also sign releases. Returns whether any server got a key.
 ///
-/// The new key restarts the daemon, so the voters must have been chosen before: if a server restarts while it becomes a
-/// voter, the next attempt is half a minute later.
+/// A new key restarts the daemon, so call this after the voters are chosen. If a server restarts
+/// while it is becoming a voter, the next attempt comes half a minute later.
 async fn give_keys(
     globals: &GlobalOptions,
     mesh: &MeshHandle,
@@ -351,7 +360,8 @@ async fn give_keys(
     Ok(is_new)
 }
 
-/// Writes the configuration that an inventory has for a server. Returns whether it is new.
+/// Writes the inventory's configuration for a server, and its new name if it needs one. Returns
+/// whether the configuration is new.
 fn configure(
     globals: &GlobalOptions,
     host: &SetupHost,

@@ -1,4 +1,5 @@
-//! Plans for machines that do not have baton yet, so that a person can agree before anything is installed.
+//! Computes provisioning plans for machines that do not have baton yet, so that the admin can
+//! confirm before anything is installed.
 
 use std::fs::File;
 use std::io::{self, Cursor, Read as _};
@@ -37,7 +38,7 @@ impl ServerSetup {
     }
 }
 
-/// Runs the program of the package from a temporary directory.
+/// Computes the plan by running the package's binary from a temporary directory.
 fn plan(
     packages: &PackageSet,
     remote: &SshSession,
@@ -48,7 +49,8 @@ fn plan(
     if requests.is_empty() {
         return Ok(all);
     }
-    // A request may hold secrets, so it travels in front of the package, and reaches neither a disk nor a list of processes.
+    // A request may hold secrets. It is sent on standard input ahead of the package, so it reaches
+    // neither the disk nor the process list.
     let (mut lines, mut reads, mut steps) = (String::new(), String::new(), String::new());
     for (number, request) in requests.into_iter().enumerate() {
         lines += &format!("{}\n", json!(SetupStep::Plan(Box::new(request))));
@@ -60,7 +62,7 @@ fn plan(
     let (mut input, (reader, mut writer)) =
         (Cursor::new(lines).chain(package.open()?), io::pipe().map_err(CommandError::error)?);
     std::thread::spawn(move || io::copy(&mut input, &mut writer));
-    // Programs may be forbidden to run from /tmp.
+    // `/tmp` may be mounted with `noexec`.
     let script = reads + &package.kind.unpack_script("/var/lib", &steps);
     let output = remote.run(&script, Input::File(File::from(OwnedFd::from(reader))))?;
     if !output.succeeded {

@@ -1,4 +1,5 @@
-//! Mesh that a laptop knows for the present directory. `baton init` adds servers to it, and never puts another one in its place.
+//! Handles the mesh that a laptop has already saved for the current directory. `baton init` adds
+//! servers to that mesh, and never replaces it with another one.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use super::host::SetupHost;
 use crate::laptop::projects;
 use crate::ssh::{Input, SshSession};
 
-/// Mesh that a server is in.
+/// Id and name of the mesh that a server is in.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
 pub struct MeshIdentity {
     pub mesh: String,
@@ -19,7 +20,8 @@ pub struct MeshIdentity {
 }
 
 impl MeshIdentity {
-    /// Reads the file of a server, whose daemon need not run. Returns `None` if the server is in no mesh.
+    /// Reads the server's mesh file, which works without its daemon. Returns `None` if the server
+    /// is in no mesh.
     pub fn read(server: &SshSession) -> Result<Option<Self>, CommandError> {
         let lines =
             server.run("grep -sE '^(mesh|name) = ' /var/lib/baton/mesh", Input::Empty)?.stdout;
@@ -30,7 +32,7 @@ impl MeshIdentity {
     }
 }
 
-/// Returns the refusal to put another mesh in the place of the known one.
+/// Returns the error for an attempt to replace the saved mesh with another one.
 pub(super) fn mesh_conflict_error(reason: &str) -> CommandError {
     CommandError::refused(format!(
         "{reason}. Nothing was changed. For a further mesh of this project, add --mesh with its name. Or first forget the known one: baton connect --forget"
@@ -38,8 +40,8 @@ pub(super) fn mesh_conflict_error(reason: &str) -> CommandError {
 }
 
 impl ServerSetup {
-    /// Puts the servers through which this directory reaches a mesh before the named ones. Returns that mesh; `None` if none is known,
-    /// or if all these servers were installed anew.
+    /// Puts this directory's saved servers before the ones on the command line, and returns their
+    /// mesh. Returns `None` if no mesh is saved, or if all its servers were reinstalled.
     pub(super) fn prepend_saved_servers(
         &mut self,
         name: &MeshName,
@@ -71,7 +73,8 @@ impl ServerSetup {
         }
         let hosts = project.describe(&directory);
         match &known {
-            // A directory below a project may have a mesh of its own, and the project keeps its one.
+            // A subdirectory of a project may have its own mesh. The project keeps the one that it
+            // has.
             Some(other)
                 if other.name != name.as_str() && directory != projects::current_directory()? =>
             {

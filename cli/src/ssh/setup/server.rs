@@ -1,4 +1,4 @@
-//! Steps on another server. Each one finds out first whether it is done already.
+//! Setup steps on one server, over ssh. Each step first checks whether it is already done.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +13,11 @@ use crate::package::{self, Package, ServerPlatform};
 use crate::ssh::steps::{MeshHandle, POLL_INTERVAL, SetupStep};
 use crate::ssh::{Input, SshSession, last_line, shell_quote, without_user};
 
-/// Time in which the leader removes a server that has left.
+/// How long the leader may take to remove a server that has left.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Prints the status of the daemon, which may have to start first. Prints nothing on a server in no mesh.
+/// Starts the daemon if necessary, and prints its status. Prints nothing on a server that is in no
+/// mesh.
 const STATUS_SCRIPT: &str = r#"[ -e /var/lib/baton/mesh ] || exit 0
 systemctl start baton
 for attempt in 1 2 3 4 5 6 7 8 9 10; do
@@ -26,7 +27,8 @@ done
 echo "its daemon does not start: journalctl -u baton -n 20" >&2
 exit 1"#;
 
-/// Installs the package, unless this version is there. Returns whether anything was changed.
+/// Installs the package, unless this version is installed. Returns whether anything was changed.
+/// Refuses to downgrade.
 pub fn install(
     server: &SshSession,
     system: &ServerPlatform,
@@ -38,7 +40,8 @@ pub fn install(
             server.host, package.version
         )));
     }
-    // The programs of three early releases call themselves 0.1.0, and only the last of them has levels.
+    // Three early releases all report version 0.1.0. Only the last of them has levels, which tells
+    // it from the others.
     if package.is_installed_on(system) && server.run("baton level highest", Input::Empty)?.succeeded
     {
         return Ok(false);
@@ -49,10 +52,11 @@ pub fn install(
     Ok(true)
 }
 
-/// Returns whether the server is in the mesh.
+/// Returns whether the server is a member of the mesh.
 ///
 /// # Errors
-/// The server is in another mesh than the one that this was imported from, or its daemon does not start.
+/// Fails if its daemon does not start, or if it is in a different mesh. The mesh from which this
+/// one was imported is not an error.
 pub async fn is_member(mesh: &MeshHandle, server: &SshSession) -> Result<bool, CommandError> {
     if let Some(old) = mesh.run_step::<Option<String>>(SetupStep::Predecessor).await?
         && server
@@ -120,14 +124,14 @@ pub fn name(server: &SshSession) -> Result<String, CommandError> {
     status(server)?.and_then(|it| it.node).ok_or_else(unknown)
 }
 
-/// Lets the server into the mesh.
+/// Joins the server to the mesh with a new token.
 pub async fn join(
     mesh: &MeshHandle,
     server: &SshSession,
     role: MemberRole,
 ) -> Result<(), CommandError> {
     let token: String = mesh.run_step(SetupStep::Token(role)).await?;
-    // A server that has left sets its old key and state aside.
+    // With `--instead-of`, a server that has left sets its old key and state aside.
     let mesh_id = token.parse::<JoinToken>().ok().map(|it| it.mesh.to_string());
     let has_left = MeshIdentity::read(server)?.is_some_and(|it| Some(it.mesh) == mesh_id);
     let instead = mesh_id
@@ -149,8 +153,8 @@ pub async fn join(
     Ok(())
 }
 
-/// Gives the server a key, unless it has one, so that people can act there while the founding server is down. Returns
-/// whether anything was changed.
+/// Gives the server a key, unless it has one, so that admins can work from there while the founder
+/// is down. Returns whether anything was changed.
 pub async fn give_key(
     mesh: &MeshHandle,
     server: &SshSession,
@@ -162,7 +166,7 @@ pub async fn give_key(
     replace_key(mesh, server, rights).await.map(|()| true)
 }
 
-/// Gives the server a new key. It keeps the file of an earlier one.
+/// Gives the server a new key. The server keeps the file of an earlier key.
 pub async fn replace_key(
     mesh: &MeshHandle,
     server: &SshSession,
@@ -172,11 +176,11 @@ pub async fn replace_key(
     let failed = |reason: &str| {
         CommandError::error(format!("{host}: it gets no key: {reason}\nThen repeat this command"))
     };
-    // An IPv6 address is no name.
+    // An IPv6 address is not a valid key name.
     let name =
         without_user(host).parse().or_else(|_| "operator".parse()).map_err(CommandError::error)?;
     let key: String = mesh.run_step(SetupStep::Key(name, rights)).await?;
-    // The server may have an earlier baton, which knows only this name.
+    // An older baton knows `baton key use` only by this name.
     let output = server.run("baton credential use", Input::Text(&key))?;
     output.succeeded.then_some(()).ok_or_else(|| failed(last_line(&output.stderr)))
 }

@@ -27,7 +27,7 @@ use baton_rollout::cluster::signed_command::{CommandAuthor, LogCommand, SignedCo
 
 use super::state::HOLDERS;
 
-/// Names that commands need.
+/// Identifiers that the commands of the model refer to.
 #[derive(Clone)]
 pub(crate) struct RolloutIds {
     pub(crate) group: GroupName,

@@ -1,4 +1,5 @@
-//! Results of logs, by the real fleet.
+//! Computes which permits are open after a log of the model, by applying the log to the real
+//! cluster state.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -30,7 +31,7 @@ impl PermitModel {
         self.mistake == Some(mistake)
     }
 
-    /// Returns the holders' permits after this log, by the real fleet.
+    /// Returns the permit of each holder after this log.
     pub(crate) fn permits_after(&self, log: &[ModelEntry]) -> Arc<[OpenPermit; HOLDERS]> {
         if let Some(known) = self.cache.lock().unwrap().get(log) {
             return Arc::clone(known);
@@ -103,8 +104,8 @@ impl PermitModel {
         apply_command(cluster, by, command); // the fleet may refuse it
     }
 
-    /// Returns whether the entry has an effect after the log. A refused entry is left out, as it may arrive later
-    /// instead.
+    /// Returns whether the entry has an effect after the log. A rejected entry is left out, as it
+    /// may arrive later instead.
     pub(crate) fn has_effect(&self, log: &[ModelEntry], entry: ModelEntry) -> bool {
         let longer = [log, &[entry]].concat();
         let new_incarnation = matches!(entry, ModelEntry::Live { .. }) && !log.contains(&entry);

@@ -1,12 +1,16 @@
-//! Model of every interleaving of grant, act and close, on the real [`ClusterState`]: two holders of which one may be down,
-//! three voters whose logs a new leader overwrites, and messages that arrive arbitrarily late or never.
+//! Model check of every interleaving of grant, act and close, on the real [`ClusterState`]. The
+//! model has two holders, of which one may be down, three voters whose logs a new leader
+//! overwrites, and messages that arrive arbitrarily late or never.
 //!
-//! The voters are the abstract ones of the Raft paper (Ongaro and Ousterhout, "In Search of an Understandable Consensus
-//! Algorithm", 2014, figure 2). The holders repeat the rules of `agent/controller` by hand. Only [`ClusterState::apply`]
-//! decides the result of a log. The bounds are small on purpose: within them nothing is left out.
+//! The voters are the abstract ones of the Raft paper (Ongaro and Ousterhout, "In Search of an
+//! Understandable Consensus Algorithm", 2014, figure 2). The holders reimplement the rules of
+//! `agent/controller`. Only [`ClusterState::apply`] decides the result of a log. The bounds are
+//! small on purpose, so that the search is exhaustive.
 //!
-//! * `state`: types of the model; `founding`: initial mesh; `log`: results of logs; `moves`: possible actions, and the
-//!   properties that must hold
+//! - `state`: types of the model
+//! - `founding`: initial mesh
+//! - `log`: results of logs
+//! - `moves`: possible actions, and the properties that must hold
 
 mod founding;
 mod log;

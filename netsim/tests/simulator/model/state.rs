@@ -54,7 +54,8 @@ pub(crate) enum ModelEntry {
         permit: EntryIndex,
         incarnation: u8,
     },
-    /// The service serves, whatever an earlier incarnation began under this number.
+    /// The holder gives back a permit that an earlier incarnation began with the nonce `begun`,
+    /// because its service still serves.
     Serves {
         by: usize,
         permit: EntryIndex,
@@ -85,7 +86,7 @@ pub(crate) struct Holder {
     pub(crate) applied: usize,
     pub(crate) incarnation: u8,
     pub(crate) nonces: u8,
-    /// Permit and number of its request in this incarnation.
+    /// Permit and nonce of its pending request to begin, in this incarnation.
     pub(crate) request: Option<(EntryIndex, u8)>,
     pub(crate) handed_back: Option<EntryIndex>,
     /// Permit that its journal has as begun. It survives a crash.
@@ -93,6 +94,7 @@ pub(crate) struct Holder {
     /// Whether its journal has a move that it is about to make.
     pub(crate) acts: bool,
     pub(crate) down: bool,
+    /// Whether the new release has been in service.
     pub(crate) renewed: bool,
 }
 
@@ -125,7 +127,8 @@ pub(crate) enum Action {
     /// A holder's request has expired.
     GiveUp(usize),
     HandBack(usize, EntryIndex),
-    /// A holder whose service an earlier incarnation left running gives back what that one began.
+    /// A holder gives back a permit that an earlier incarnation began, because that incarnation
+    /// left the service running.
     GiveBack(usize, EntryIndex),
     /// A holder records in its journal that it moves.
     Record(usize, EntryIndex),
@@ -138,5 +141,5 @@ pub(crate) enum Action {
     Override(EntryIndex, Option<(u8, u8)>),
 }
 
-/// Open permit of a holder in some log: its index, and the incarnation and number that began it.
+/// Open permit of a holder in some log: its index, and the incarnation and nonce that began it.
 pub(crate) type OpenPermit = Option<(EntryIndex, Option<(u8, u8)>)>;

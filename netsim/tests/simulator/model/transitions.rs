@@ -67,7 +67,8 @@ impl PermitModel {
             asked == permit && begun == Some((holder.incarnation, nonce))
         });
         if holder.renewed && !holder.down {
-            // The holder may report ready only in the incarnation that began. A later one must begin again first.
+            // The holder may report ready only in the incarnation that began. A later one must
+            // begin again first.
             if begun.is_some_and(|(incarnation, _)| incarnation == holder.incarnation) {
                 actions.push(Action::ReportReady(at, permit));
             } else if holder.request.is_none() && holder.nonces < self.bounds.nonces {

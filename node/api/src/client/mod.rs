@@ -1,4 +1,5 @@
-//! Client for the API of a node: the one on this machine, or a server that deploys for this machine.
+//! API client. It talks to the local daemon over a Unix socket or, from outside the mesh, to a
+//! remote server.
 
 pub mod remote;
 
@@ -26,16 +27,15 @@ use crate::exit::CommandError;
 use crate::systemctl::runs_daemon_for;
 use baton_files::paths::DATA_DIR;
 
-/// Time for a daemon to read its state and open its socket, on a busy server.
+/// Long enough for a daemon on a busy server to read its state and open its socket.
 const DAEMON_START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Pause between two attempts to reach a daemon that is starting.
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Attempts at a call that is safe to repeat. A daemon starts anew whenever one of its groups changes, and drops its connections then.
+/// Applies to idempotent calls. The daemon restarts, and drops its connections, whenever one of its
+/// groups changes.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// Body of a request.
 type Body = BoxBody<Bytes, io::Error>;
 
 /// Returns the command that starts the daemon on this machine.
@@ -44,12 +44,11 @@ fn start_command() -> &'static str {
     if has_unit { "systemctl start baton" } else { "baton daemon" }
 }
 
-/// Client for the API of one node.
 #[derive(Clone, Debug)]
 pub enum ApiClient {
-    /// Node on this machine, by the path of its socket.
+    /// The node on this machine, by the path of its socket.
     Local(PathBuf),
-    /// Server of the mesh, from a machine outside.
+    /// A server of the mesh, reached from a machine outside the mesh.
     Remote(Arc<RemoteServer>),
 }
 
@@ -62,7 +61,7 @@ impl ApiClient {
         }
     }
 
-    /// Makes a call. `path` is that of the route, with the values of its parameters.
+    /// `path` is the route's path with its parameters filled in.
     pub(super) async fn call<I: Serialize, A>(
         &self,
         route: ApiRoute<I, A>,
@@ -73,7 +72,8 @@ impl ApiClient {
         self.exchange(&route.method, path, body, route.is_idempotent()).await?.decode(route.decode)
     }
 
-    /// Sends a request. Without the box, each crate that makes a call would compile its own HTTP client.
+    /// Sends a request. The future is boxed so that each calling crate does not compile its own
+    /// copy of the HTTP client.
     fn exchange<'a>(
         &'a self,
         method: &'a Method,
@@ -110,7 +110,7 @@ impl ApiClient {
         })
     }
 
-    /// Follows the events. The answer has server-sent events, and does not end.
+    /// Subscribes to events. The response is an endless stream of server-sent events.
     pub async fn event_stream(&self, query: &EventsQuery) -> Result<Incoming, CommandError> {
         let Self::Local(socket) = self else {
             return Err(CommandError::refused("run this command on a server"));
@@ -161,7 +161,8 @@ async fn send(socket: &Path, request: Request<Body>) -> Result<Response<Incoming
         .map_err(connection_lost_error)
 }
 
-/// Connects to the daemon. `systemctl restart baton` returns before the daemon listens, so a daemon that is starting gets time.
+/// Connects to the daemon, and waits for one that is starting: `systemctl restart baton` returns
+/// before the daemon listens.
 async fn connect(socket: &Path) -> Result<UnixStream, CommandError> {
     let deadline = Instant::now() + DAEMON_START_TIMEOUT;
     loop {
@@ -178,7 +179,6 @@ async fn connect(socket: &Path) -> Result<UnixStream, CommandError> {
     }
 }
 
-/// Begins to speak HTTP on a new connection.
 async fn start_http(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
 ) -> Result<SendRequest<Body>, CommandError> {
@@ -188,13 +188,11 @@ async fn start_http(
     Ok(sender)
 }
 
-/// Complete answer to a request.
 struct BufferedResponse {
     status: StatusCode,
     bytes: Bytes,
 }
 
-/// Reads an answer to its end.
 async fn read_response(response: Response<Incoming>) -> Result<BufferedResponse, CommandError> {
     let status = response.status();
     let bytes = response.into_body().collect().await.map_err(connection_lost_error)?.to_bytes();
@@ -202,7 +200,7 @@ async fn read_response(response: Response<Incoming>) -> Result<BufferedResponse,
 }
 
 impl BufferedResponse {
-    /// Decodes the answer, or the error that it reports.
+    /// Decodes the body of a successful response, or the error in any other.
     fn decode<T>(&self, decode: Decode<T>) -> Result<T, CommandError> {
         match self.status.is_success() {
             true => decode(&self.bytes).map_err(CommandError::error),
@@ -221,7 +219,6 @@ impl BufferedResponse {
     }
 }
 
-/// Returns the error about a connection that ended too early.
 fn connection_lost_error(error: hyper::Error) -> CommandError {
     CommandError::error(format!(
         "the node closed the connection before it answered: {error}. It may have started anew. To see whether the command has taken effect: baton status"
@@ -231,7 +228,7 @@ fn connection_lost_error(error: hyper::Error) -> CommandError {
 fn unreachable_error(socket: &Path, error: &io::Error) -> CommandError {
     let has_no_mesh =
         socket.parent() == Some(Path::new(DATA_DIR)) && !socket.with_file_name("mesh").exists();
-    // Only root may look into the directory that the package makes on a laptop.
+    // On a laptop, the package creates a data directory that only root can read.
     let has_no_mesh =
         has_no_mesh && (error.kind() == io::ErrorKind::NotFound || !runs_daemon_for(socket));
     let socket = socket.display();

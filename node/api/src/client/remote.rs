@@ -25,10 +25,9 @@ use super::{
 use crate::exit::CommandError;
 use crate::routes::{self, ApiRoute, FileBody};
 
-/// Size of the pieces in which a file is sent, in bytes.
 const UPLOAD_BUFFER_BYTES: usize = 64 * 1024;
 
-/// Timeout for an answer. An order to a mesh without a quorum takes 15 seconds.
+/// Must exceed 15 seconds, which is how long a command takes to fail in a mesh without a quorum.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Default port for deployments from outside.
@@ -39,31 +38,29 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// Connects to a server (`host:port`) with a key, and returns the key that the server has proved. The caller passes it in, so that
-/// a client needs no libp2p.
+/// Connects to a server (`host:port`) with a signing key, and returns the server's authenticated id
+/// and the stream. The function is passed in so that this crate does not depend on libp2p.
 pub type Connector = for<'a> fn(
     &'a str,
     &'a Signer,
 ) -> BoxFuture<'a, Result<(NodeId, Box<dyn Stream>), CommandError>>;
 
-/// Server that deploys for this machine.
+/// Server through which a machine outside the mesh deploys.
 pub struct RemoteServer {
     /// Servers to try, in this order.
     addresses: Vec<String>,
     signer: Signer,
     connect: Connector,
-    /// Open connection, if there is one.
     connection: Mutex<Option<SendRequest<Body>>>,
 }
 
 impl RemoteServer {
-    /// Names the servers to try, as `host` or `host:port`. All connections use the key of `signer`.
+    /// Takes the servers to try, as `host` or `host:port`. All connections use the key of `signer`.
     pub fn new(servers: &[String], signer: Signer, connect: Connector) -> Self {
         let addresses = servers.iter().map(|server| with_default_port(server)).collect();
         Self { addresses, signer, connect, connection: Mutex::default() }
     }
 
-    /// Returns the key of this machine.
     pub fn signer(&self) -> &Signer {
         &self.signer
     }
@@ -88,7 +85,7 @@ impl RemoteServer {
         Ok(response)
     }
 
-    /// Like [`Self::send`], for a request that every server answers soon.
+    /// Like [`Self::send`], with a timeout. For requests that a server handles quickly.
     pub(super) async fn send_with_timeout(
         &self,
         request: Request<Body>,
@@ -97,7 +94,8 @@ impl RemoteServer {
         response.unwrap_or_else(|_| Err(CommandError::error("the server does not answer any more")))
     }
 
-    /// Sends a file as the body of a POST request. `progress` gets the bytes that are sent, and the size of the file.
+    /// Sends a file as the body of a POST request. Calls `progress` with the bytes sent so far and
+    /// the file size.
     pub async fn send_file<A>(
         &self,
         route: ApiRoute<FileBody, A>,
@@ -153,7 +151,7 @@ impl RemoteServer {
         let certificate: NodeCertificate = response.decode(decode).map_err(|error| {
             CommandError { message: format!("{address}: {}", error.message), ..error }
         })?;
-        // Without this check, anybody on the way could take the release.
+        // Without this check, a man in the middle could receive the release.
         let mesh = self.signer.credential().mesh;
         let is_member = certificate.node == node && chain::verify(mesh, &certificate).is_ok();
         match is_member {
@@ -165,7 +163,7 @@ impl RemoteServer {
     }
 }
 
-/// Adds the default port to a host, if there is none.
+/// Appends the default port unless `server` has a port.
 fn with_default_port(server: &str) -> String {
     match server.matches(':').count() {
         0 => format!("{server}:{REMOTE_PORT}"),

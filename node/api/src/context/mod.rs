@@ -1,7 +1,7 @@
-//! Side of a person's command: its connection to a node, and the console on which it reports.
+//! Context of a running command: its connection to a node, and the console on which it reports.
 //!
-//! The work of longer commands, such as a deployment or an adoption, runs in the process of the command and not in the daemon. It gets a
-//! [`ClientContext`], so that it need not know the command line.
+//! Long operations, such as a deployment or an adoption, run in the command's process and not in
+//! the daemon. They get a [`ClientContext`], so that they do not depend on the command line crate.
 
 mod console;
 mod progress;
@@ -14,21 +14,19 @@ use crate::client::ApiClient;
 pub use console::{Console, ProgressIndicator, RolloutReporter};
 pub use progress::ProgressTimer;
 
-/// Command of a person, as the code that works for it sees it. Cheap to clone.
+/// What an operation needs from the command that started it. Cheap to clone.
 #[derive(Clone)]
 pub struct ClientContext {
-    /// Client for the node that the command talks to.
     pub client: ApiClient,
     /// Data directory of the node on this machine.
     pub data_dir: PathBuf,
     /// Socket of the node on this machine.
     pub socket: PathBuf,
-    /// Place for output and questions.
     pub console: Arc<dyn Console>,
 }
 
 impl ClientContext {
-    /// Prints a line about the progress, if a person reads the output.
+    /// Prints a progress line, unless the output is JSON.
     pub fn print_progress(&self, text: impl FnOnce() -> String) {
         if self.console.is_human_readable() {
             self.console.print(&text());
@@ -36,7 +34,8 @@ impl ClientContext {
     }
 }
 
-/// Variables with the name of the user. CI systems name the person who has started the job.
+/// Environment variables that name the user, by precedence. In CI, that is the user who started the
+/// job.
 const USER_NAME_VARIABLES: [&str; 5] =
     ["SUDO_USER", "GITHUB_ACTOR", "GITLAB_USER_LOGIN", "CIRCLE_USERNAME", "USER"];
 

@@ -1,4 +1,4 @@
-//! Signs of life during a step that takes long, for output without a progress bar.
+//! Prints occasional progress lines during a slow step, for output that has no progress bar.
 
 use std::convert::Infallible;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -6,24 +6,24 @@ use std::time::{Duration, Instant};
 
 use super::ClientContext;
 
-/// Time after which a step is named, and the limits of the growing pause between further lines.
+/// Delay before the first line. The interval between later lines grows from `LINE_INTERVAL_MIN` to
+/// `LINE_INTERVAL_MAX`.
 const FIRST_LINE_DELAY: Duration = Duration::from_secs(2);
 const LINE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const LINE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// Clock of one step.
+/// Decides when the next progress line of a step is due.
 pub struct ProgressTimer {
     started_at: Instant,
     next_line_at: Instant,
 }
 
 impl ProgressTimer {
-    /// Starts the clock.
     pub fn new(now: Instant) -> Self {
         Self { started_at: now, next_line_at: now + FIRST_LINE_DELAY }
     }
 
-    /// Returns a line about the `step`, if one is due.
+    /// Returns a progress line for `step` if one is due, and schedules the next.
     pub fn poll_line(&mut self, now: Instant, step: &str) -> Option<String> {
         (now >= self.next_line_at).then(|| {
             let elapsed = now - self.started_at;
@@ -38,7 +38,7 @@ impl ProgressTimer {
 }
 
 impl ClientContext {
-    /// Does blocking work. If that takes long, says `description` it is, and how long it has taken.
+    /// Runs blocking work. While it takes long, prints its description and the elapsed time.
     pub fn run_step<T>(&self, description: &str, work: impl FnOnce() -> T) -> T {
         let (working, ended) = mpsc::channel::<Infallible>();
         let mut timer = ProgressTimer::new(Instant::now());
@@ -54,7 +54,7 @@ impl ClientContext {
         })
     }
 
-    /// Like [`Self::run_step`], for work that does not block.
+    /// Async version of [`Self::run_step`].
     pub async fn await_step<T>(&self, description: &str, work: impl Future<Output = T>) -> T {
         let (mut work, mut timer) = (std::pin::pin!(work), ProgressTimer::new(Instant::now()));
         loop {

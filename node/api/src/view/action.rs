@@ -1,4 +1,5 @@
-//! Orders that fit the present state of a rollout, each with what it will do.
+//! The operator commands (pause, resume, promote, roll back, abort) that apply to a rollout in its
+//! current state, each with a description of its effect.
 
 use baton_rollout::cluster::command::RolloutOperation;
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ pub struct RolloutAction {
 }
 
 impl RolloutAction {
-    /// Returns the name of the order on a button.
+    /// Returns the button label.
     pub fn label(&self) -> &'static str {
         match self.order {
             RolloutOperation::Pause => "Pause",
@@ -31,7 +32,7 @@ impl RolloutAction {
     }
 }
 
-/// Returns the orders that fit. `may_promote` says whether the stage is complete.
+/// Returns the commands that apply. `may_promote` says whether the current stage is complete.
 pub(super) fn available_actions(view: &RolloutView, may_promote: bool) -> Vec<RolloutAction> {
     let RolloutView { id, group, version, stage, back, over, switch, arrived, total, .. } = view;
     let is_paused = view.phase == RolloutState::Paused;
@@ -40,7 +41,7 @@ pub(super) fn available_actions(view: &RolloutView, may_promote: bool) -> Vec<Ro
         "Servers that have begun will finish, and no others will begin until somebody resumes."
             .to_owned()
     });
-    // It would only pause for the same approval again.
+    // Resuming a rollout that awaits approval would only pause it again for the same approval.
     let resume = (is_paused && !view.awaits_approval).then(|| {
         let target = view.previous.as_ref().filter(|_| *back).unwrap_or(version);
         format!("The servers of {group} will go on to {target}, {pace}. Those that have failed will try again.")

@@ -1,4 +1,4 @@
-//! Audit log.
+//! View of the audit log.
 
 use baton_protocol::node::Node;
 use serde::{Deserialize, Serialize};

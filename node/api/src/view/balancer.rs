@@ -1,4 +1,5 @@
-//! Servers of a group for its load balancer, from the node's state.
+//! Builds a [`BalancerView`], the servers of a group as its load balancer needs them, from the
+//! node's state.
 
 use std::path::PathBuf;
 
@@ -14,7 +15,8 @@ use baton_rollout::slot::Slot;
 
 use super::{BalancerServer, BalancerView};
 
-/// Returns a group, whose servers keep the addresses that `list` has for them; `None` if there is none of that name.
+/// Returns `None` if the group does not exist. A server with several addresses keeps the one that
+/// it has in `list`.
 pub fn balancer(
     local_node: &Node,
     now: Instant,

@@ -1,4 +1,4 @@
-//! Group data that the configuration of a load balancer needs.
+//! Types that describe a group for the configuration of its load balancer.
 
 use std::path::PathBuf;
 

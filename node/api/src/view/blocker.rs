@@ -1,4 +1,4 @@
-//! Obstacles that keep the new members of a group from serving.
+//! Why the new members of a group do not serve yet.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub enum BlockerOutlook {
     GivenUp,
 }
 
-/// Returns the obstacle of each new member that has one.
+/// Returns the blocker of each new member that has one, by member name.
 pub(super) fn member_blockers(
     local_node: &Node,
     now: Instant,

@@ -1,4 +1,4 @@
-//! Keys that sign releases and orders.
+//! View of the keys that sign releases and operator commands.
 
 use baton_mesh::trust::credential::{Credential, Permission, Scope};
 use baton_protocol::node::Node;
@@ -37,7 +37,7 @@ pub(super) fn scope_names<T: Ord + ToString>(scope: &Scope<T>) -> Option<Vec<Str
     }
 }
 
-/// Returns the credentials of the keys that have signed releases, and of those that were announced.
+/// Returns the credentials of all keys that have signed a release or were announced.
 pub fn credentials(node: &Node) -> Vec<CredentialView> {
     let view = |credential: &Credential| CredentialView {
         name: credential.name.to_string(),

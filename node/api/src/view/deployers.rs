@@ -1,4 +1,4 @@
-//! Servers from which a person can deploy.
+//! Which servers can deploy, because they hold a key that signs releases.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,8 @@ pub struct Deployers {
 }
 
 impl Deployers {
-    /// Returns the server without which nobody can deploy, if that is certain.
+    /// Returns the only server that can deploy. `None` if there are several or none, or if some
+    /// server has not reported.
     pub fn sole_deployer(&self) -> Option<&String> {
         self.with_key.first().filter(|_| self.with_key.len() == 1 && self.unknown.is_empty())
     }

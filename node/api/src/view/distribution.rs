@@ -1,4 +1,4 @@
-//! Progress of a release on its way to the servers.
+//! How far the distribution of a release to the servers has progressed.
 
 use core::fmt;
 
@@ -45,7 +45,7 @@ pub struct ReleaseDistribution {
     pub spread: DistributionProgress,
 }
 
-/// Returns the progress of a release on these servers; `None` if all have it, or this node does not lead.
+/// Returns `None` if all of `nodes` have the release, or if this node is not the leader.
 pub(super) fn distribution_progress(
     local_node: &Node,
     now: Instant,

@@ -1,4 +1,5 @@
-//! Times and the progress of rollouts in words. The web page and the command line use the same ones.
+//! Formats durations, sizes, server lists and rollout progress as text. The web page and the
+//! command line share these functions.
 
 use core::cmp::Ordering;
 use core::fmt;
@@ -9,7 +10,7 @@ use jiff::tz::TimeZone;
 
 use super::{PlannedStage, RolloutState, RolloutView};
 
-/// Compares names of servers as people do: web2 comes before web10.
+/// Compares server names in natural order: web2 comes before web10.
 pub fn compare_names(one: &str, other: &str) -> Ordering {
     fn key(name: &str) -> (&str, usize, &str) {
         (name.trim_end_matches(|it: char| it.is_ascii_digit()), name.len(), name)
@@ -17,7 +18,7 @@ pub fn compare_names(one: &str, other: &str) -> Ordering {
     key(one).cmp(&key(other))
 }
 
-/// Returns a length of time, as exactly as people need it.
+/// Formats a duration in a single unit, such as "99 s" or "2 min".
 pub fn format_duration(seconds: u64) -> String {
     match seconds {
         0..100 => format!("{seconds} s"),
@@ -55,17 +56,18 @@ impl RolloutView {
         }
     }
 
-    /// Returns the names of the settings that change, if the release stays the same.
+    /// Returns the names of the changed settings if the rollout changes only settings, and not the
+    /// release.
     pub fn settings_only_change(&self) -> Option<&str> {
         self.settings.as_deref().filter(|_| self.restart)
     }
 
-    /// Whether a blue-green rollout is before its switch.
+    /// Returns whether a blue-green rollout has not switched yet.
     pub fn is_before_switch(&self) -> bool {
         self.switch == Some(SwitchStep::Preparing) && !self.back
     }
 
-    /// Says how many servers have arrived.
+    /// Describes how many servers have reached the rollout's target.
     pub fn describe_arrivals(&self) -> String {
         let Self { arrived, total, .. } = self;
         match self.previous.as_ref().filter(|_| self.back) {
@@ -92,7 +94,7 @@ impl RolloutView {
         }
     }
 
-    /// Says what a rollout under way waits for, if that is not a person.
+    /// Describes what a running rollout waits for. `None` if it is paused, blocked or finished.
     pub fn waits_for(&self) -> Option<String> {
         if !matches!(self.phase, RolloutState::Forward | RolloutState::RollingBack) {
             return None;
@@ -126,10 +128,9 @@ impl RolloutView {
     }
 }
 
-/// Number of servers that a sentence names. Further ones are counted.
 pub const LISTED_NAMES_MAX: usize = 4;
 
-/// Names a few servers, and counts the others.
+/// Lists the first [`LISTED_NAMES_MAX`] names and counts the rest.
 pub fn list_names<T: std::borrow::Borrow<str>>(names: &[T]) -> String {
     match names.split_at_checked(LISTED_NAMES_MAX) {
         Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
@@ -137,7 +138,7 @@ pub fn list_names<T: std::borrow::Borrow<str>>(names: &[T]) -> String {
     }
 }
 
-/// Formats a number of bytes for people.
+/// Formats a size in binary units, such as "1.5 MiB".
 pub fn format_bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = count as f64;
@@ -150,14 +151,13 @@ pub fn format_bytes(count: u64) -> String {
     format!("{value:.digits$} {}", UNITS.get(unit).unwrap_or(&"B"))
 }
 
-/// Returns the local time of a moment that is given in seconds since 1970.
+/// Formats a Unix time, in seconds, in the local time zone.
 pub fn format_local_time(unix: u64) -> String {
     let moment = i64::try_from(unix).ok().and_then(|it| Timestamp::from_second(it).ok());
     let local = moment.map(|it| it.to_zoned(TimeZone::system()));
     local.map_or_else(|| unix.to_string(), |it| it.strftime("%F %T").to_string())
 }
 
-/// Returns the first line of a text.
 pub fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! State of the balancers in front of a group.
+//! View of a group's frontend: the state of its load balancers and their TLS certificates.
 
 use std::collections::BTreeMap;
 

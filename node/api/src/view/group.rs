@@ -1,4 +1,4 @@
-//! A group, with its policy and the state of its servers.
+//! View of a group: its policy and the state of its servers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -211,7 +211,7 @@ pub struct PolicyView {
     pub zones: baton_rollout::cluster::zones::ZonePolicy,
 }
 
-/// Returns the default of a switch that an older daemon does not name.
+/// Serde default for flags that an older daemon does not send.
 fn default_true() -> bool {
     true
 }
@@ -245,7 +245,6 @@ pub(super) fn is_quarantined(group: &Group, node: NodeId) -> bool {
     group.members.get(&node).is_some_and(|it| it.standing == MemberState::Quarantined)
 }
 
-/// Returns the groups.
 pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
     let cluster = local_node.cluster();
     let reports = local_node.coordinator().map(|coordinator| coordinator.reports());

@@ -1,4 +1,4 @@
-//! Past rollouts of a group.
+//! View of a group's past rollouts.
 
 use baton_base::id::GroupName;
 use baton_protocol::node::Node;
@@ -54,7 +54,7 @@ pub struct PastRolloutView {
 }
 
 impl PastRolloutView {
-    /// Names the person and the key that have ordered the rollout.
+    /// Names the admin who requested the rollout, and the signing key if it is known.
     pub fn requested_by(&self) -> String {
         let key = self.key.as_ref().map(|key| format!(" (key {key})"));
         format!("{}{}", self.person, key.unwrap_or_default())
@@ -99,7 +99,8 @@ pub fn past_rollouts(node: &Node, name: &GroupName) -> Option<Vec<PastRolloutVie
     Some(group.rollouts.iter().rev().map(view).collect())
 }
 
-/// Marks a restart, a rollout that was aborted because of a task, and one that a person has taken back after its end.
+/// Returns a note for the history if the rollout was a restart, was replaced after a failure, had a
+/// failed task, or was reverted by an admin afterwards.
 fn history_note(cluster: &ClusterState, group: &Group, rollout: &Rollout) -> Option<String> {
     if rollout.restart {
         return Some("restart".to_owned());

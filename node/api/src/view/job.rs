@@ -1,4 +1,4 @@
-//! Scheduled jobs, with their last runs.
+//! View of scheduled jobs and their latest runs.
 
 use core::fmt;
 
@@ -83,14 +83,17 @@ impl fmt::Display for RunState {
     }
 }
 
-/// Seconds by which the clocks of two leaders may differ before that counts as a fault of the job.
+/// A job whose runs are decided further ahead than this is reported as a problem. Less counts as
+/// clock skew between two leaders.
 const CLOCK_SKEW_SECONDS_MAX: u64 = 3_600;
 
-/// Seconds for which a run without success is a problem in `baton status`. A monthly job would otherwise hide all other problems.
+/// How long an unsuccessful run is a problem in `baton status`. Without a limit, a monthly job
+/// would hide all other problems.
 const FAILURE_RETENTION_SECONDS: u64 = 24 * 3_600;
 
 impl JobView {
-    /// Returns the last result, if that is recent and no success. A run that is skipped or goes on says nothing.
+    /// Returns the last finished run if it is recent and did not succeed. Skipped and running runs
+    /// are ignored.
     fn recent_failure(&self, now: UnixTime) -> Option<&RunView> {
         let has_result =
             |run: &&RunView| !matches!(run.state, RunState::Running | RunState::Skipped);
@@ -99,7 +102,7 @@ impl JobView {
         (is_recent && last.state != RunState::Succeeded).then_some(last)
     }
 
-    /// Describes what a person should do about the job at `now`, if anything.
+    /// Describes what an admin should do about the job, if anything.
     pub(super) fn problem(&self, now: UnixTime) -> Option<String> {
         let Self { group, name, .. } = self;
         if let Some(next) = self.next.as_ref().filter(|_| self.is_ahead) {
@@ -118,7 +121,6 @@ impl JobView {
     }
 }
 
-/// Returns the jobs of a group.
 pub fn group_jobs(
     cluster: &ClusterState,
     (name, group): (&GroupName, &Group),
@@ -169,7 +171,6 @@ pub fn group_jobs(
     timetable.jobs.values().map(view).collect()
 }
 
-/// Returns the jobs of all groups.
 pub fn jobs(cluster: &ClusterState, now: UnixTime) -> Vec<JobView> {
     cluster.groups().iter().flat_map(|group| group_jobs(cluster, group, now)).collect()
 }

@@ -1,4 +1,4 @@
-//! Tokens with which servers join.
+//! View of the tokens with which servers join the mesh.
 
 use baton_base::id::KeyId;
 use baton_mesh::trust::certificate::MemberRole;

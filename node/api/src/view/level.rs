@@ -1,4 +1,5 @@
-//! Level of the mesh, and its next rise.
+//! View of the mesh's level: the version of the formats and rules that all servers use. The level
+//! rises after all servers are upgraded, and from then on the upgrade cannot be undone.
 
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
@@ -33,7 +34,7 @@ pub struct LevelView {
 }
 
 impl LevelView {
-    /// Adds what the leader knows. `view` is `None` if its daemon knows nothing of levels.
+    /// Merges in the leader's view. `view` is `None` if the leader's daemon predates levels.
     #[must_use]
     pub fn with_leader(
         mut self,
@@ -41,7 +42,8 @@ impl LevelView {
         view: Option<Self>,
         unreachable: Option<&[String]>,
     ) -> Self {
-        // A member that the leader hears has been upgraded since this node refused it.
+        // If the leader hears from a member, that member has been upgraded since this node rejected
+        // it.
         self.too_old
             .retain(|name| unreachable.is_none_or(|unreachable| unreachable.contains(name)));
         let Some(Self { behind, unknown, upgrading, rises_at, too_old, highest, .. }) = view else {
@@ -71,7 +73,8 @@ impl LevelView {
         }
     }
 
-    /// Says when the level rises, if this daemon understands a higher one.
+    /// Describes when the level will rise. Returns `None` unless this daemon supports a higher
+    /// level.
     pub fn describe_next_raise(&self) -> Option<String> {
         let Self { mesh, highest, .. } = self;
         let date =
@@ -105,7 +108,8 @@ impl LevelView {
     }
 }
 
-/// Returns the level as this node sees it. Only the leader knows who is behind.
+/// Returns the level as this node sees it. Only the leader knows which members still need the
+/// upgrade.
 pub fn level(local_node: &Node, now: Instant) -> LevelView {
     let (mesh, highest) = (local_node.cluster().level(), local_node.config().level);
     let names = |nodes: Vec<NodeId>| {

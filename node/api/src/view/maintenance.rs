@@ -1,4 +1,4 @@
-//! Maintenance of servers.
+//! View of servers that are in maintenance or waiting for it.
 
 use core::fmt;
 
@@ -92,7 +92,7 @@ impl fmt::Display for MaintenanceView {
                 "{node} is out of service, as its maintenance by {person} failed ({work}){reason}; mend it, then: {end}"
             ),
             MaintenanceState::Returning => {
-                // The rest is the log of a service that the work has restarted.
+                // The remaining lines are the log of a service that the maintenance has restarted.
                 let reason = reason.lines().next().unwrap_or_default();
                 write!(f, "{node} returns from its maintenance ({work}){reason}")
             }
@@ -187,7 +187,7 @@ fn maintenance_view(
     }
 }
 
-/// Describes the services of `node` that are not in use.
+/// Describes the services of `node` that are not available, or returns `None` if all are.
 fn describe_unready_services(
     cluster: &ClusterState,
     leader: &Coordinator,

@@ -1,4 +1,4 @@
-//! The mesh and its members.
+//! Views of the mesh as a whole (`baton status`) and of its members.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,7 +107,8 @@ pub struct MeshStatus {
 }
 
 impl MeshStatus {
-    /// Describes the outage that a reboot of `node` causes, if no other node reads a balancer of some group.
+    /// Describes the outage that a reboot of `node` would cause, if `node` runs the only known
+    /// balancer of some group.
     pub fn outage_without(&self, node: &str) -> Option<String> {
         let groups = self.groups.iter().filter(|group| group.watchers == [node]);
         let names: Vec<_> = groups.map(|group| group.name.as_str()).collect();
@@ -119,7 +120,6 @@ impl MeshStatus {
         })
     }
 
-    /// Returns the group with this name.
     pub fn group(&self, name: &GroupName) -> Option<&GroupView> {
         self.groups.iter().find(|group| group.name == name.as_str())
     }
@@ -178,7 +178,6 @@ pub struct NodeView {
     pub maintenance: Option<String>,
 }
 
-/// Returns the mesh.
 pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
     let cluster = local_node.cluster();
     let duplicated = local_node.coordinator().map(|coordinator| {
@@ -237,8 +236,8 @@ pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
     }
 }
 
-/// Returns those of the `failed` addresses, each with its reason, whose nodes have no other connection to this
-/// node.
+/// Takes the addresses that this node failed to dial, each with the reason. Returns the ones whose
+/// node is not connected in another way.
 pub fn unreachable_addresses(
     local_node: &Node,
     failed: Vec<(String, String)>,
@@ -261,7 +260,6 @@ pub fn unreachable_addresses(
     failed.into_iter().filter_map(view).collect()
 }
 
-/// Returns the members.
 pub fn nodes(local_node: &Node) -> Vec<NodeView> {
     let cluster = local_node.cluster();
     let connected = local_node.connected().collect_set();

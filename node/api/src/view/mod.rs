@@ -1,5 +1,7 @@
-//! Data types that the API returns, built from the node's state. `-o json` of the command line prints exactly
-//! these. Fields are only ever added.
+//! Views: the response types of the API, built from the node's state.
+//!
+//! `-o json` on the command line prints exactly these types, so fields may be added but never
+//! renamed or removed.
 
 mod action;
 mod audit;

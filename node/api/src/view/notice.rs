@@ -1,4 +1,5 @@
-//! Notices: what is wrong, what is happening, and what a person should know. The rules are in `monitor/rules/`.
+//! The status messages ("notices") of a mesh: problems, activities in progress, and advice. The
+//! rules that produce them are in `monitor/rules/`.
 
 use baton_rollout::coordinator::user_impact::Trouble;
 use serde::{Deserialize, Serialize};
@@ -41,12 +42,13 @@ impl MessageLevel {
 }
 
 impl MeshStatus {
-    /// Returns the texts of the notices of one level.
+    /// Returns the texts of the status messages at one level.
     pub fn messages_at(&self, level: MessageLevel) -> impl Iterator<Item = &str> {
         self.notices.iter().filter(move |it| it.level == level).map(|it| it.text.as_str())
     }
 
-    /// Words the notices of problems for a reader. Those of an older daemon, which has no list, stay.
+    /// Renders the problem messages again, with commands for the admin's shell. An older daemon
+    /// sends no `problems`, so its messages are left as they are.
     pub fn render_problems(&mut self, shell: &ShellContext) {
         if !self.problems.is_empty() {
             self.notices.retain(|notice| notice.level != MessageLevel::Problem);
@@ -58,7 +60,7 @@ impl MeshStatus {
         }
     }
 
-    /// Says whether all is well.
+    /// Returns a one-line summary, such as "All is well" or "2 problems need you".
     pub fn headline(&self) -> String {
         let rollouts = || self.groups.iter().flat_map(|it| &it.last_rollout);
         let troubles = || self.groups.iter().filter_map(|it| it.trouble);
@@ -84,7 +86,7 @@ impl MeshStatus {
         }
     }
 
-    /// Says what keeps baton from knowing that users are served.
+    /// Lists the reasons why baton cannot be sure that users are served.
     pub fn caveats(&self) -> impl Iterator<Item = String> {
         let ports = self.groups.iter().filter_map(|group| {
             let (first, warning) = group.foreign_ports.first_key_value()?;
@@ -96,7 +98,8 @@ impl MeshStatus {
         ports.chain(self.blind_spot_caveat()).chain(self.unvisited_caveat())
     }
 
-    /// Names the further groups for which no answer of the real site speaks.
+    /// Names the groups whose site has given no good response to a visit. Leaves out those that
+    /// [`Self::blind_spot_caveat`] names.
     fn unvisited_caveat(&self) -> Option<String> {
         let groups = self.groups.iter().filter(|group| {
             group.version.is_some()
@@ -125,7 +128,8 @@ impl MeshStatus {
             .then(|| format!("baton cannot see whether requests fail in {}", list_names(&groups)))
     }
 
-    /// Says how many voters may fail. If none may, as with two servers and no witness, explains the consequence.
+    /// Says how many voters may fail. If none may, as with two servers and no witness, explains the
+    /// consequence.
     pub fn describe_fault_tolerance(&self) -> String {
         match self.voters_to_spare {
             0 if self.members > 2 => {

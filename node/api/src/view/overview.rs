@@ -1,4 +1,4 @@
-//! Everything that the web page and `baton top` show, from one moment.
+//! One consistent snapshot of everything that the web page and `baton top` show.
 
 use core::fmt;
 use std::cmp::Reverse;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AuditView, GroupView, MeshStatus, PastRolloutView, audit, past_rollouts, status};
 
-/// Number of rollouts, and of entries of the audit log, in an overview.
+/// Maximum number of rollouts, and of audit log entries, in an overview.
 const HISTORY_ENTRIES_MAX: usize = 200;
 
 /// The mesh with all its servers and its recent past.
@@ -94,7 +94,8 @@ impl fmt::Display for ServiceState {
 }
 
 impl GroupView {
-    /// Whether a change of settings alone was aborted, and has been neither completed nor taken back.
+    /// Returns whether a rollout that changed only settings was aborted, and the change has been
+    /// neither completed nor undone.
     pub fn has_aborted_change(&self) -> bool {
         let aborted =
             self.last_rollout.as_ref().filter(|last| last.phase == super::RolloutState::Aborted);
@@ -102,7 +103,7 @@ impl GroupView {
             && !self.settings.pending.is_empty()
     }
 
-    /// Returns whether a service runs another version than that of the last complete rollout.
+    /// Returns whether a service runs a different version from that of the last completed rollout.
     pub fn runs_other_version(&self, service: &ServiceView) -> bool {
         service.version.is_some() && service.version != self.version
     }
@@ -120,7 +121,7 @@ impl Overview {
         self.servers.iter().filter_map(of_group)
     }
 
-    /// Describes what a server does for the mesh.
+    /// Returns the server's role, followed by "leader" or "voter" if that applies.
     pub fn describe_role(&self, server: &ServerView) -> String {
         let duty = match self.status.leader.as_ref() == Some(&server.name) {
             true => Some("leader"),
@@ -130,7 +131,8 @@ impl Overview {
     }
 }
 
-/// Returns the overview, as far as this node knows it. Only the leader knows the state of the services.
+/// Returns the overview, as far as this node knows it. Only the leader knows the state of the
+/// services.
 pub fn overview(local_node: &Node, now: Instant) -> Overview {
     let groups = local_node.cluster().groups().keys();
     let mut history: Vec<_> =
@@ -141,7 +143,7 @@ pub fn overview(local_node: &Node, now: Instant) -> Overview {
     Overview { status: status(local_node, now), servers: servers(local_node, now), history, audit }
 }
 
-/// Returns all members, by name.
+/// Returns all members, sorted by name.
 pub fn servers(local_node: &Node, now: Instant) -> Vec<ServerView> {
     let view = |(node, member): (&NodeId, &Member)| {
         let groups = local_node.cluster().groups().iter();
@@ -201,7 +203,6 @@ fn service_view(
     })
 }
 
-/// Returns the state of a member's service.
 pub(super) fn service_state(
     local_node: &Node,
     now: Instant,

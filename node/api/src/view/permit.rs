@@ -1,4 +1,5 @@
-//! Open permits.
+//! View of the open permits. A permit allows one server to go out of service for a rollout or for
+//! maintenance, or to run a task.
 
 use baton_protocol::node::Node;
 use baton_rollout::cluster::maintenance::WorkState;
@@ -59,7 +60,6 @@ pub enum PurposeView {
     },
 }
 
-/// Returns the open permits.
 pub fn permits(local_node: &Node) -> Vec<PermitView> {
     let cluster = local_node.cluster();
     let view = |permit: &Permit| {

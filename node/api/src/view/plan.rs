@@ -32,7 +32,7 @@ use baton_files::paths::is_database;
 /// Number of earlier rollouts whose duration is shown.
 const PAST_DURATIONS_MAX: usize = 3;
 
-/// Facts of a release's `baton.toml` that change its plan.
+/// The settings in a release's `baton.toml` that affect its plan.
 #[derive(Clone, Copy, Debug)]
 pub struct ReleaseTraits {
     is_files: bool,
@@ -40,7 +40,6 @@ pub struct ReleaseTraits {
 }
 
 impl ReleaseTraits {
-    /// Returns the facts.
     pub fn from_spec(spec: &ServiceSpec) -> Self {
         Self { is_files: spec.is_files, has_balancer_delay: !spec.drain.balancer_delay.is_zero() }
     }
@@ -139,7 +138,8 @@ pub struct RolloutPlan {
 }
 
 impl RolloutPlan {
-    /// Returns each text once, behind the names of the servers that say it.
+    /// Groups `(server, text)` pairs by text, and returns one line for each text: "on web1, web2:
+    /// text".
     pub fn group_by_text<'a>(
         messages: impl Iterator<Item = (&'a String, &'a String)>,
     ) -> Vec<String> {
@@ -157,14 +157,15 @@ impl RolloutPlan {
             .collect()
     }
 
-    /// Returns why the release would not start on some servers, or must not replace their containers.
+    /// Returns why the release would not start on some servers, or must not replace their
+    /// containers.
     pub fn preflight_failure(&self) -> Option<String> {
         let unfit =
             (!self.unfit.is_empty()).then(|| Self::group_by_text(self.unfit.iter()).join("; "));
         unfit.or_else(|| self.discarded.clone())
     }
 
-    /// Returns the plan for a release with these traits, which the log does not have.
+    /// Adjusts the plan to the release's traits, which are not in the replicated log.
     #[must_use]
     pub fn for_release(mut self, traits: Option<ReleaseTraits>) -> Self {
         if traits.is_some_and(|it| it.is_files || it.has_balancer_delay) {
@@ -234,7 +235,8 @@ pub fn plan(
         }
         PlannedRelease::Nothing | PlannedRelease::New(..) => None,
     };
-    // A group's first release goes everywhere, and so does one that the group returns to.
+    // A group's first release goes to all servers without stages, and so does a release that the
+    // group has run before.
     let is_known = release.is_some_and(|release| group.completed.contains(&release));
     let in_stages = group.stable.is_some() && !is_known && group.policy.stages.len() > 1;
     let switches =
@@ -285,7 +287,7 @@ pub fn plan(
         }),
         warnings: balancer_warnings(local_node, now, group_name, group),
     };
-    // The release in service brings waiting settings by a restart.
+    // Deploying the current release again restarts its servers if settings are pending.
     let renews = release == group.stable && group.needs_new_settings();
     for (node, member) in group.members.iter() {
         let list = match member.standing {
@@ -345,7 +347,8 @@ pub fn plan(
     Ok(plan)
 }
 
-/// Returns the group as a rollout with a consent to downtime will find it, once its dead servers have left the count.
+/// Returns the group as a rollout with `allow_downtime` would find it, once its dead servers no
+/// longer count for the cap.
 fn with_downtime_allowed(local_node: &Node, now: Instant, group: &Group) -> Group {
     let mut group = group.clone();
     group.policy.max_unavailable.allow_downtime = true;
@@ -364,14 +367,15 @@ fn with_downtime_allowed(local_node: &Node, now: Instant, group: &Group) -> Grou
     group
 }
 
-/// Returns whether this node leads, and has no recent report of a server.
+/// Returns whether this node is the leader and has no recent report from `node`.
 fn is_unreachable(local_node: &Node, now: Instant, node: NodeId) -> bool {
     local_node.coordinator().is_some_and(|leader| {
         leader.reports().fresh_report(now, local_node.cluster(), node).is_none()
     })
 }
 
-/// Names a task that runs on one server, although each server has a database of its own among the `persisted` paths.
+/// Warns about a task that runs on only one server, although each server has its own database among
+/// the persisted paths.
 fn single_migration_warning(
     tasks: &[TaskSummary],
     persisted: &BTreeSet<&String>,
@@ -389,7 +393,6 @@ fn single_migration_warning(
     ))
 }
 
-/// Returns the stages of a group's policy.
 pub(super) fn planned_stages(group: &Group) -> Vec<PlannedStage> {
     let stage = |stage| PlannedStage {
         servers: group.stage_quota(stage),
@@ -398,7 +401,8 @@ pub(super) fn planned_stages(group: &Group) -> Vec<PlannedStage> {
     (0..group.policy.stages.len()).map(stage).collect()
 }
 
-/// Returns whether the configuration of this node names a group in which the log does not have the node yet.
+/// Returns whether this node's configuration names the group, but the replicated log does not yet
+/// have the node in it with these ports.
 pub fn is_joining(local_node: &Node, name: &GroupName) -> bool {
     let group = local_node.cluster().groups().get(name);
     let member = group.and_then(|group| group.members.get(&local_node.id()));
@@ -409,7 +413,8 @@ pub fn is_joining(local_node: &Node, name: &GroupName) -> bool {
         .is_some_and(|ports| member.is_none_or(|it| it.ports != *ports))
 }
 
-/// Names a release of an earlier rollout that no server has any more. Another rollout would wait for it forever.
+/// Reports a release of an earlier rollout that every server has deleted. A new rollout would wait
+/// for it forever.
 fn deleted_release_blocker(
     local_node: &Node,
     now: Instant,
@@ -429,7 +434,8 @@ fn deleted_release_blocker(
     })
 }
 
-/// Returns how long the last finished rollouts of new releases took.
+/// Returns how many seconds the last finished rollouts took, the latest first. Restarts are left
+/// out.
 fn past_durations(group: &Group) -> Vec<u64> {
     let took = |rollout: &Rollout| {
         let is_done = rollout.phase == RolloutPhase::Done && !rollout.restart;
@@ -457,8 +463,8 @@ fn planned_tasks(
     tasks.into_iter().filter(is_open).map(|task| task.title).collect()
 }
 
-/// Returns the reasons why a drain would not be seen at the balancer. Only the leader knows the links to
-/// agents.
+/// Returns the reasons why the balancer would not notice a drain. Only the leader knows whether the
+/// agent-checks work.
 fn balancer_warnings(
     local_node: &Node,
     now: Instant,
@@ -538,7 +544,7 @@ fn memory_warning(
     ))
 }
 
-/// Names a balancer whose own cookie sends more users to a canary than its share.
+/// Warns about a balancer whose own sticky cookie sends a canary more than its share of the users.
 fn sticky_cookie_warning(
     local_node: &Node,
     now: Instant,
@@ -555,7 +561,7 @@ fn sticky_cookie_warning(
     ))
 }
 
-/// Reasons to refuse a rollout, or to wait for a person.
+/// Returns the reasons why a rollout would be rejected, or would wait for an admin.
 fn blockers(
     local_node: &Node,
     now: Instant,
@@ -608,7 +614,7 @@ fn blockers(
             .filter(|_| !goes_back || cluster.level() < Level::FIFTH),
     );
     blockers.extend(unmeasurable_gate(local_node, now, name, group));
-    // A version or the name of a variable may have these capitals, too.
+    // Replace `GROUP` only as part of the command: a version or a variable name may contain it too.
     let command = format!("group set {name}");
     blockers
         .iter()
@@ -616,7 +622,7 @@ fn blockers(
         .collect()
 }
 
-/// Returns why the log would refuse the rollout now, apart from a freeze window.
+/// Returns why the replicated log would reject the rollout now, ignoring freeze windows.
 fn rejection(
     local_node: &Node,
     name: &GroupName,
@@ -671,7 +677,7 @@ fn unmeasurable_gate(
     gates.find_map(|gate| reports.unmeasurable_reason(now, cluster, name, gate))
 }
 
-/// Names the members that send no report, if they are as many as may be down: then no other member gets a
+/// Names the unreachable members if they use up the cap, because then no other member gets a
 /// permit.
 fn unreachable_members_blocker(local_node: &Node, now: Instant, group: &Group) -> Option<String> {
     let (cluster, reports) = (local_node.cluster(), local_node.coordinator()?.reports());

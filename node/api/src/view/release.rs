@@ -1,4 +1,5 @@
-//! Releases, their transfers, and the directories that are being made into releases.
+//! Views of releases, of their transfer to this node, and of seeding: turning a directory into a
+//! release.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

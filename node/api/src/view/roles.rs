@@ -1,4 +1,4 @@
-//! Work of a dead or removed server, which its replacement takes over.
+//! The roles of a dead or removed server, which its replacement takes over.
 
 use std::collections::BTreeSet;
 
@@ -29,9 +29,11 @@ pub struct ServerRoles {
     pub key: Option<Rights>,
 }
 
-/// Returns the roles of the silent member with this name, or else those of the removed ones; `None` if there is neither.
+/// Returns the roles of the unreachable member with this name, or else of the removed members with
+/// it. `None` if there is neither.
 ///
-/// A replacement that is repeated finds the old server removed, and perhaps the new one under its name.
+/// Removed members count because a retried replacement finds the old server already removed, and
+/// perhaps the new one under its name.
 pub fn roles(local_node: &Node, name: &NodeName) -> Option<ServerRoles> {
     ServerRoles::for_name(local_node.cluster(), name, |node| {
         node == local_node.id() || local_node.connected().any(|other| other == node)
@@ -47,7 +49,8 @@ impl ServerRoles {
         let is_named = |(_, member): &(&NodeId, &Member)| member.name == *name;
         let named = cluster.members().iter().find(is_named);
         let dead = named.filter(|(node, _)| !is_alive(**node));
-        // An interrupted replacement leaves a member of that name without any role. The real predecessor is then a removed one.
+        // An interrupted replacement leaves a member with this name but no role. The real
+        // predecessor is then a removed member.
         let has_role = |node: NodeId| {
             cluster.groups().values().any(|group| {
                 group.members.contains_key(&node)
@@ -76,7 +79,7 @@ impl ServerRoles {
             key,
         };
         for (group_name, group) in cluster.groups() {
-            // The new machine may have got this role, and still lack its certificates.
+            // The new machine may already be a balancer, but still be missing its certificates.
             let was_balancer = group.balancers.lost.contains(name)
                 || named.is_some_and(|(node, _)| group.lists_balancer(*node));
             for (node, member) in &former {

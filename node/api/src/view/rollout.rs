@@ -1,4 +1,4 @@
-//! Rollouts, with the state of each member.
+//! View of a rollout, with the state of each member.
 
 use core::fmt;
 
@@ -258,7 +258,6 @@ pub enum RolloutState {
 }
 
 impl RolloutState {
-    /// All states.
     pub const ALL: [Self; 7] = [
         Self::Forward,
         Self::Blocked,
@@ -269,7 +268,6 @@ impl RolloutState {
         Self::Aborted,
     ];
 
-    /// Returns whether a rollout in this state has ended.
     pub fn is_finished(self) -> bool {
         matches!(self, Self::Done | Self::RolledBack | Self::Aborted)
     }
@@ -364,7 +362,8 @@ fn instance_views(
     active.into_iter().chain(spare).collect()
 }
 
-/// Returns the version that a member's users get. The log has a new one only once it is proven.
+/// Returns the version that a member serves to users. The replicated log records a new version only
+/// once it has proven ready, so the member's report may be ahead.
 pub(super) fn served_version(
     cluster: &ClusterState,
     member: &GroupMember,

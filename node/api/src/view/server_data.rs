@@ -1,4 +1,4 @@
-//! Data of users that one server holds.
+//! View of the application data, such as uploads and volumes, that one server holds.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! Front page of a site, as the node beside its balancer has got it.
+//! Results of visits. In a visit, the node next to a balancer requests the site's front page
+//! through that balancer, as a user would.
 
 use core::fmt;
 
@@ -48,7 +49,8 @@ pub struct SiteRecord {
 }
 
 impl SiteRecord {
-    /// Whether the service has answered a request as one for its site.
+    /// Returns whether the site itself has responded: with any status below 500, except 400 and
+    /// 421, which reject the request or its host.
     pub fn has_response(&self) -> bool {
         self.views.iter().any(|view| {
             view.status.is_some_and(|status| status < 500 && !matches!(status, 400 | 421))
@@ -57,7 +59,7 @@ impl SiteRecord {
 }
 
 impl SiteView {
-    /// Returns the text of each site. An address that is well through several balancers stands once.
+    /// Describes each visit. An address that is healthy through several balancers is listed once.
     pub fn describe_all<'a>(sites: impl IntoIterator<Item = &'a Self>) -> Vec<String> {
         let mut healthy = std::collections::BTreeSet::new();
         let is_worth_listing = |site: &&'a Self| {

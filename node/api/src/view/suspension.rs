@@ -1,4 +1,7 @@
-//! Maintenance and freeze of a whole group, and the place of its workers with `once`.
+//! Views of a group's suspensions (a maintenance or a freeze of the whole group), and of the server
+//! that runs its `once` workers.
+//!
+//! A lag is a way in which a server has not yet followed the start or the end of a maintenance.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +72,7 @@ impl super::GroupView {
 }
 
 impl MaintenanceLag {
-    /// Whether waiting does not help.
+    /// Returns whether the lag persists until an admin acts.
     pub fn is_permanent(self) -> bool {
         matches!(self, Self::OwnSite | Self::NoSite)
     }

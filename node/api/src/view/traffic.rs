@@ -1,4 +1,5 @@
-//! Traffic of each version of a group: requests, errors and restarts.
+//! View of the traffic of each version in a group (requests, errors and restarts), and of the error
+//! guard's verdict on a rollout.
 
 use core::fmt;
 use std::collections::BTreeMap;
@@ -23,10 +24,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::command_names::with_current_names;
 
-/// Seconds for which the requests of a group are shown.
+/// Window over which a group's recent traffic is summed.
 const RECENT_WINDOW_SECONDS: u64 = 60;
 
-/// Share of failed requests up to which a release is clean.
+/// Highest share of failed requests with which a release counts as clean.
 const CLEAN_FAILURE_SHARE_MAX: f64 = 0.01;
 
 /// Traffic of one version.
@@ -115,7 +116,8 @@ pub(super) fn recent_traffic(
     versions.map(|traffic| VersionTraffic { steps: Vec::new(), ..traffic }).collect()
 }
 
-/// Returns the traffic during a group's last rollout. Only a leader that has seen the rollout knows it.
+/// Returns the traffic during a group's last rollout. Only a leader that has seen the rollout knows
+/// it.
 pub(super) fn last_rollout_traffic(
     node: &Node,
     now: Instant,
@@ -194,8 +196,11 @@ fn traffic_by_version(
     releases.into_iter().map(view).collect()
 }
 
-/// Says why baton would not notice failed requests in a group. `is_counted` says whether a balancer counts them.
-/// Scripts compare these values of a JSON field, so only people get other words.
+/// Returns why baton would not notice failed requests in a group. `is_counted` says whether a
+/// balancer counts them.
+///
+/// Scripts compare these strings in the JSON output, so they must not change. They are reworded
+/// only for display.
 pub(super) fn blind_spot(
     cluster: &ClusterState,
     group: &Group,
@@ -210,9 +215,10 @@ pub(super) fn blind_spot(
     reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
 
-/// Returns the guard's judgment of a rollout; `None` for a restart or a return to an earlier release.
+/// Returns the error guard's verdict on a rollout. `None` for a restart or a rollback.
 pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Option<ErrorGuardView> {
-    // The log has the counts of the last decision, and the leader shows later ones beside them.
+    // The replicated log has the counts as of the last decision. The leader replaces them with its
+    // newer ones.
     let (cluster, mut record) = (node.cluster(), rollout.findings.errors);
     let history = node.coordinator().and_then(|it| it.reports().requests(&rollout.group));
     if let Some(timeline) =
@@ -246,7 +252,8 @@ pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Opti
         ..record
     });
     let has_routes = matches!(rollout.findings.coverage, Some(RouteCoverage::Routes { .. }));
-    // HAProxy takes each long poll for unanswered.
+    // HAProxy counts every long poll as unanswered, so such requests count as failures only where
+    // routes are known.
     let mut text = match if has_routes { counted } else { record } {
         Some(ErrorRecord { result: GuardResult::TooFewRequests, release, .. }) => {
             match release.failed {

@@ -1,4 +1,5 @@
-//! certbot, which asks the authority for a certificate, and whose own timer renews it.
+//! Runs certbot to obtain a certificate from the certificate authority. certbot's own timer renews
+//! it.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -12,32 +13,31 @@ use tokio::process::Command;
 use super::CertificateFiles;
 use super::challenge::WEBROOT;
 
-/// File in which a person names another authority, an e-mail address or a key type.
+/// File in which an admin can set another authority, an e-mail address or a key type.
 const SETTINGS_FILE: &str = "/etc/letsencrypt/cli.ini";
 
-/// Log with the answers of the authority, and the bytes at its end that are read.
+/// Log with the authority's responses, and how much of its end is read.
 const LOG: &str = "/var/log/letsencrypt/letsencrypt.log";
 const LOG_BYTES_MAX: u64 = 256 * 1024;
 
-/// Seconds that one attempt may take.
 const TIMEOUT_SECONDS: &str = "150";
 
-/// Bytes of certbot's words that a message quotes.
+/// Maximum length of certbot's output in an error message.
 const QUOTED_BYTES_MAX: usize = 300;
 
-/// Returns certbot's name for the certificate of a domain. A person's own certificates keep theirs.
+/// Returns certbot's name for the certificate of a domain. The prefix keeps it apart from an
+/// admin's own certificates.
 pub fn certificate_name(domain: &Domain) -> String {
     format!("baton-{domain}")
 }
 
-/// Returns the files of that certificate.
 pub fn certificate_files(domain: &Domain) -> CertificateFiles {
     let file =
         |stem| format!("/etc/letsencrypt/live/{}/{stem}.pem", certificate_name(domain)).into();
     CertificateFiles { chain: file("fullchain"), key: file("privkey") }
 }
 
-/// Returns the words for the terms to which a person agrees.
+/// Describes the terms of service that the admin agrees to.
 pub fn terms() -> String {
     let settings = std::fs::read_to_string(SETTINGS_FILE).unwrap_or_default();
     let server = settings.lines().rev().find_map(|line| {
@@ -66,7 +66,7 @@ pub async fn obtain(domain: &Domain) -> Result<(), String> {
         "--webroot-path",
         WEBROOT,
     ]);
-    // certbot stores the hook, so nginx gets each renewal also while baton is down.
+    // certbot stores the hook, so nginx loads each renewed certificate even while baton is down.
     command.args(["--deploy-hook", "systemctl try-reload-or-restart nginx"]);
     command.args(["--cert-name", &certificate_name(domain), "--domain", domain.as_str()]);
     let logged = std::fs::metadata(LOG).ok();
@@ -81,7 +81,7 @@ pub async fn obtain(domain: &Domain) -> Result<(), String> {
     }
 }
 
-/// Returns what certbot has logged since its log was as `before`.
+/// Returns what certbot has appended to its log since the metadata `before` was taken.
 fn log_since(before: Option<&Metadata>) -> io::Result<String> {
     let (mut log, mut bytes) = (File::open(LOG)?, Vec::new());
     let now = log.metadata()?;
@@ -91,7 +91,8 @@ fn log_since(before: Option<&Metadata>) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Returns the authority's last problem document (RFC 8555, section 6.7) in words, with the likely cure. certbot's output may lack it.
+/// Describes the authority's last problem document (RFC 8555, section 6.7), with the likely fix. It
+/// reads the log, because certbot's output may omit the document.
 fn acme_problem(log: &str) -> Option<String> {
     let (kind, rest) = log.rsplit_once("\"urn:ietf:params:acme:error:")?.1.split_once('"')?;
     let detail = serde_json::Deserializer::from_str(rest.split_once("\"detail\":")?.1)
@@ -111,7 +112,7 @@ fn acme_problem(log: &str) -> Option<String> {
         "rejectedIdentifier" => ". Use a public domain, or --certificate",
         _ => "",
     };
-    // Each attempt has another token, which would make each failure a new one.
+    // Remove the token. It differs in each attempt, and would make a repeated failure look new.
     let words = detail.split_whitespace().map(|word| {
         word.split_once(".well-known/").map_or(word, |(site, _)| site.trim_start_matches('"'))
     });
@@ -129,7 +130,8 @@ fn failure_reason(output: &str) -> String {
     };
     let line = lines().find_map(|it| it.strip_prefix("Detail: ")).or_else(|| lines().next_back());
     match line.unwrap_or("certbot has failed") {
-        // The line has the address of an object, which would make each failure a new one.
+        // The line contains a Python object's address, which would make a repeated failure look
+        // new.
         line if line.contains("ConnectionError")
             || line.contains("Max retries")
             || line.starts_with("ValueError: Requesting") =>

@@ -1,4 +1,5 @@
-//! Certificates in PEM: what they are valid for, and whether a key belongs to one.
+//! Parses and validates PEM certificates: their domains, their validity period, and whether a key
+//! matches.
 
 use std::fmt;
 use std::path::Path;
@@ -16,17 +17,14 @@ use x509_parser::extensions::GeneralName;
 use baton_api::view::format_local_time;
 use baton_files::text_file;
 
-/// Bytes of a file with certificates.
 pub const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// Certificate of a site.
 #[derive(Clone, Debug)]
 pub struct SiteCertificate {
-    /// Time in which it is valid.
     pub validity: Validity,
     /// Checksum of the certificate with its chain.
     pub checksum: String,
-    /// Whether it names another certificate as its issuer.
+    /// Whether another certificate issued it, so that it is not self-signed.
     has_issuer: bool,
     /// Domains, which may begin with `*.`.
     names: Vec<String>,
@@ -69,14 +67,15 @@ impl SiteCertificate {
         })
     }
 
-    /// Returns whether browsers take the certificate for a domain.
+    /// Returns whether browsers accept the certificate for a domain.
     pub fn covers(&self, domain: &Domain) -> bool {
         let parent = domain.as_str().split_once('.').map(|(_, parent)| parent);
         self.names.iter().any(|name| name == domain.as_str() || name.strip_prefix("*.") == parent)
     }
 }
 
-/// Certificate that a person has given, with its chain and its key, as nginx reads them from one file.
+/// Certificate that an admin has supplied, with its chain and its key, as one PEM text that nginx
+/// can read.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateBundle(String);
 
@@ -87,7 +86,8 @@ impl fmt::Debug for CertificateBundle {
 }
 
 impl CertificateBundle {
-    /// Takes the certificates and the key from a text that has them in any order, with any other lines between them.
+    /// Extracts the certificates and the key from `text`. They may come in any order, with other
+    /// lines between them.
     pub fn from_pem(text: &str) -> Result<Self, String> {
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| match text.contains("ENCRYPTED") {
             true => "the key has a password, with which nginx cannot start. To remove it: openssl pkey -in KEY -out NEW",
@@ -123,18 +123,18 @@ impl CertificateBundle {
         ))
     }
 
-    /// Returns the text of the file.
     pub fn text(&self) -> &str {
         &self.0
     }
 
-    /// Returns whether the certificate has an issuer, and no chain.
+    /// Returns whether the certificate is not self-signed, but comes without its chain.
     pub fn is_missing_chain(&self) -> bool {
         pem_blocks(&self.0, "CERTIFICATE").count() == 1
             && SiteCertificate::from_pem(&self.0).is_ok_and(|it| it.has_issuer)
     }
 
-    /// Refuses a certificate that browsers would refuse for one of these domains. Returns its end.
+    /// Rejects a certificate that browsers would reject for one of these domains. Returns its
+    /// expiry time.
     pub fn check(&self, domains: &[Domain], now: UnixTime) -> Result<UnixTime, String> {
         let certificate = SiteCertificate::from_pem(&self.0)?;
         let Validity { from, until } = certificate.validity;
@@ -158,7 +158,7 @@ impl CertificateBundle {
     }
 }
 
-/// Returns the blocks of PEM whose label ends in `label`, each with clean lines.
+/// Returns the PEM blocks whose label ends in `label`, with normalized white space.
 fn pem_blocks(text: &str, label: &str) -> impl Iterator<Item = String> {
     text.split("-----BEGIN ").skip(1).filter_map(move |rest| {
         let (name, rest) = rest.split_once("-----").filter(|(name, _)| name.ends_with(label))?;

@@ -1,4 +1,5 @@
-//! Trial of the way that the authority's challenge will take. It costs none of the attempts that the authority allows.
+//! Tests whether an ACME HTTP challenge for a domain would reach this machine. The test uses none
+//! of the limited attempts that the certificate authority allows.
 
 use std::io::{self, Write as _};
 use std::net::{IpAddr, SocketAddr};
@@ -15,19 +16,21 @@ use tokio::time::timeout;
 use baton_api::http_client;
 use baton_files::access::{FileAccess, temporary_file};
 
-/// Directory from which nginx serves the answers. SELinux lets it read below `/var/www`.
+/// Directory from which nginx serves the challenge responses. SELinux lets nginx read below
+/// `/var/www`.
 pub const WEBROOT: &str = "/var/www/baton-challenges";
 
-/// Path of the answers, in that directory and in a request.
+/// Path of the responses, both below [`WEBROOT`] and in a request.
 pub const CHALLENGE_PATH: &str = ".well-known/acme-challenge";
 
-/// Time for a lookup, and for an answer.
+/// Applies to the DNS lookup, and to each request.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Addresses of a domain that are tried.
 const ADDRESSES_MAX: usize = 16;
 
-/// Returns where a domain leads, with the address that decides this.
+/// Requests a test file through each address of a domain. Returns where the domain points, with the
+/// address that determined this result.
 pub async fn probe_domain(domain: &Domain) -> io::Result<(DomainTarget, Option<IpAddr>)> {
     let directory = Path::new(WEBROOT).join(CHALLENGE_PATH);
     FileAccess::Public.ensure_directory(&directory)?;
@@ -51,7 +54,7 @@ pub async fn probe_domain(domain: &Domain) -> io::Result<(DomainTarget, Option<I
     Ok(join_all(probes).await.into_iter().max().unwrap_or((DomainTarget::Nowhere, None)))
 }
 
-/// Returns the body of any answer; `None` if there is none.
+/// Returns the response body, whatever the status; `None` if there is no response.
 async fn fetch(domain: &Domain, address: SocketAddr, name: &str) -> Option<String> {
     let client =
         http_client::builder().ok()?.no_proxy().resolve(domain.as_str(), address).build().ok()?;
@@ -68,7 +71,7 @@ pub fn likely_public_address() -> Option<IpAddr> {
     candidates.min_by_key(|it| (it.is_ipv6(), is_private(*it)))
 }
 
-/// Returns the record of DNS that would lead a domain here.
+/// Returns the DNS record that would point a domain to this machine.
 pub fn dns_record(domain: &Domain) -> String {
     match likely_public_address() {
         Some(ip) if is_private(ip) => {

@@ -1,4 +1,5 @@
-//! Steps of the node for the certificates of one group: it looks where each domain leads, lets certbot ask, and says what is wrong.
+//! Keeps the certificates of one group valid: checks where each domain points, runs certbot when an
+//! attempt is due, and reports what blocks a certificate.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,22 +19,24 @@ use baton_api::view::format_local_time;
 use baton_files::file;
 use baton_host::clock;
 
-/// Time after an order in which nginx and the other balancers may not be ready for a challenge yet.
+/// Time after an operator command during which nginx and the other balancers may not be ready for a
+/// challenge.
 const SETTLE_DURATION: Duration = Duration::from_secs(8);
 
-/// Pauses between two looks at where a domain leads. They grow to a twentieth of the time since the last order.
+/// Bounds of the interval between two probes of a domain. The interval is a twentieth of the time
+/// since the last operator command.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// Attempts for one domain, as the disk has them.
+/// Attempts for one domain, as stored on disk.
 #[derive(Default, Serialize, Deserialize)]
 struct AttemptRecord {
     attempts: CertificateAttempts,
-    /// Reason why the last one has failed.
+    /// Why the last attempt failed.
     failure: Option<String>,
 }
 
-/// Last look at where a domain leads.
+/// Result of the last check of where a domain points.
 #[derive(Clone, Copy)]
 struct DomainProbe {
     at: Instant,
@@ -47,12 +50,12 @@ pub struct CertificateManager {
     file: PathBuf,
     records: BTreeMap<Domain, AttemptRecord>,
     probes: BTreeMap<Domain, DomainProbe>,
-    /// Time of the last order, or of this daemon's start.
+    /// Time of the last operator command, or of this daemon's start.
     requested_at: Instant,
 }
 
 impl CertificateManager {
-    /// Takes up the attempts of earlier daemons.
+    /// Loads the attempts that earlier runs of the daemon have recorded.
     pub fn new(data_dir: &Path, group: &GroupName) -> Self {
         let file = data_dir.join(managed_upstream::DIRECTORY).join(format!("{group}+attempts"));
         let records = std::fs::read(&file).ok().and_then(|it| serde_json::from_slice(&it).ok());
@@ -65,12 +68,12 @@ impl CertificateManager {
         }
     }
 
-    /// Returns the domains for which certbot was asked, and the file that has them.
+    /// Returns the domains for which certbot has run, and the file that records them.
     pub fn into_record(self) -> (Vec<Domain>, PathBuf) {
         (self.records.into_keys().collect(), self.file)
     }
 
-    /// Ends all pauses, because a person has asked.
+    /// Resets all backoff, because an admin has asked for a certificate.
     pub fn reset_backoff(&mut self) {
         self.requested_at = Instant::now();
         self.probes.clear();
@@ -84,7 +87,8 @@ impl CertificateManager {
         domain: &Domain,
     ) -> Result<Option<CertificateState>, String> {
         let [pair, _] = grant.certificate_files(&self.group, domain);
-        // The removal of the group must also find a certificate that another group has got.
+        // Record a certificate that another group obtained, so that the removal of this group also
+        // finds it.
         if !self.records.contains_key(domain) && certbot::certificate_files(domain).chain.exists() {
             self.records.insert(domain.clone(), AttemptRecord::default());
             self.store()?;
@@ -130,7 +134,8 @@ impl CertificateManager {
         }))
     }
 
-    /// Returns where a domain leads; `None` if it is too early to believe that this is not here.
+    /// Returns where a domain points. Returns `None` if the probe failed so soon after a command
+    /// that nginx may not have been ready.
     async fn probe(&mut self, domain: &Domain) -> Result<Option<DomainProbe>, String> {
         let interval =
             (self.requested_at.elapsed() / 20).clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
@@ -154,7 +159,7 @@ impl CertificateManager {
             .then_some(probe))
     }
 
-    /// Lets certbot ask the authority if that is due. Returns whether it was.
+    /// Runs certbot if an attempt is due. Returns whether it ran.
     async fn attempt(
         &mut self,
         domain: &Domain,
@@ -189,7 +194,7 @@ impl CertificateManager {
         self.store().map(|()| true)
     }
 
-    /// Says why certbot gets no certificate now.
+    /// Explains why certbot cannot get a certificate at the moment.
     fn blocker(&self, grant: &SiteGrant, domain: &Domain, probe: DomainProbe) -> (Urgency, String) {
         let (group, record) = (&self.group, challenge::dns_record(domain));
         let address = probe.address.map(|it| it.to_string()).unwrap_or_default();

@@ -1,10 +1,9 @@
-//! Domains for which baton writes the whole site of nginx.
+//! Domains for which baton writes the whole nginx site and obtains TLS certificates.
 //!
-//! Root leaves a [`SiteGrant`] on the balancer. From that and the certificates on the disk follows the [`ManagedSite`], which the node writes
-//! like its other files. Each balancer has keys of its own, and certbot renews them also while baton is down.
-//!
-//! * [`certificate`]: reading certificates; [`certbot`]: getting them; [`challenge`]: whether a domain leads here;
-//!   [`manager`]: the node's steps for one group
+//! A [`SiteGrant`] is a file by which root allows the node to serve a group's domains. The node
+//! derives a [`ManagedSite`] from the grant and from the certificates on disk, and writes it like
+//! its other nginx files. Each balancer has its own keys, and certbot renews the certificates even
+//! while baton is down.
 
 pub mod certbot;
 pub mod certificate;
@@ -26,35 +25,32 @@ use serde::{Deserialize, Serialize};
 pub use baton_host::snippet_files::domain_directory as own_lines;
 use certificate::SiteCertificate;
 
-/// Directory with the grants, and with the certificates that people have given.
+/// Directory with the grants, and with the certificates that admins have supplied.
 const DIRECTORY: &str = "/etc/baton/domains";
 
-/// Consent of root that the node serves domains for a group, and asks the authority for their certificates; or that it serves
-/// an outer balancer.
+/// Root's permission for the node to serve a group's domains and request certificates for them, or
+/// to serve an external balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteGrant {
-    /// Domains to serve.
     pub domains: GroupDomains,
-    /// File of nginx for the site.
+    /// nginx file that holds the site.
     pub file: PathBuf,
-    /// Outer balancer whose requests nginx passes to this server's own slots.
+    /// External balancer whose requests nginx passes to this server's slots.
     #[serde(default)]
     pub behind: Option<ExternalBalancer>,
-    /// Whether the site gets each request at port 80 for which nginx has no other one.
+    /// Whether the site gets all requests at port 80 that match no other site.
     #[serde(default)]
     pub is_default_server: bool,
-    /// Form of the site that root has seen.
+    /// Edition of the site template that root has reviewed.
     #[serde(default)]
     pub edition: SiteEdition,
 }
 
 impl SiteGrant {
-    /// Returns the file with the grant for a group.
     pub fn path(group: &GroupName) -> PathBuf {
         format!("{DIRECTORY}/{group}.json").into()
     }
 
-    /// Returns the grant for a group, if there is one.
     pub fn load(group: &GroupName) -> Result<Option<Self>, String> {
         let path = Self::path(group);
         let read = match std::fs::read(&path) {
@@ -64,7 +60,7 @@ impl SiteGrant {
         read.map(Some).map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// Ends the grant for a group, whose site then goes.
+    /// Deletes the grant for a group, which removes its site.
     pub fn remove(group: &GroupName) -> Result<(), String> {
         let path = Self::path(group);
         match std::fs::remove_file(&path) {
@@ -83,7 +79,7 @@ impl SiteGrant {
             .collect()
     }
 
-    /// Returns the grants of all groups but one.
+    /// Returns the grants of all groups except `group`.
     pub fn load_others(group: &GroupName) -> Vec<Self> {
         Self::groups()
             .iter()
@@ -92,13 +88,14 @@ impl SiteGrant {
             .collect()
     }
 
-    /// Returns whether the file of the site has a domain at present.
+    /// Returns whether the site's file currently contains `domain`.
     pub fn is_serving(&self, domain: &Domain) -> bool {
         std::fs::read_to_string(&self.file)
             .is_ok_and(|text| text.contains(&format!("server_name {domain};")))
     }
 
-    /// Returns the files of a domain's certificate: those that are meant, and those of the other kind.
+    /// Returns the files of a domain's custom certificate and of its certbot certificate. The
+    /// configured kind comes first.
     pub fn certificate_files(&self, group: &GroupName, domain: &Domain) -> [CertificateFiles; 2] {
         let custom = CertificateFiles {
             chain: custom_certificate_path(group),
@@ -111,12 +108,11 @@ impl SiteGrant {
     }
 }
 
-/// Returns the file with the certificate that a person has given to a group, and its key.
+/// Returns the file with the certificate and key that an admin has supplied for a group.
 pub fn custom_certificate_path(group: &GroupName) -> PathBuf {
     format!("{DIRECTORY}/{group}.pem").into()
 }
 
-/// Files of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateFiles {
     /// Certificate with its chain.
@@ -132,32 +128,33 @@ impl CertificateFiles {
     }
 }
 
-/// Facts that decide the text of a site.
+/// Inputs from which baton renders a group's nginx site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManagedSite {
-    /// File of nginx.
+    /// nginx file that holds the site.
     pub file: PathBuf,
-    /// Domains, each with its certificate and that one's checksum. A new one makes the node reload nginx.
+    /// Domains, each with its certificate files and their checksum. A new checksum makes the node
+    /// reload nginx.
     pub domains: Vec<(Domain, Option<(CertificateFiles, String)>)>,
-    /// Addresses of the group's other balancers, which may have the answer to a challenge.
+    /// Addresses of the group's other balancers, which may have the response to an ACME challenge.
     pub others: BTreeMap<NodeId, Vec<IpAddr>>,
     /// Whether the machine can listen on IPv6.
     pub has_ipv6: bool,
-    /// Whether nginx has the directive `http2`, and warns of that word in `listen`.
+    /// Whether nginx has the `http2` directive. Such versions warn about `http2` in `listen`.
     pub has_http2_directive: bool,
-    /// Outer balancer, if nginx serves only its own server.
+    /// External balancer. If set, nginx serves only the local server.
     #[serde(default)]
     pub behind: Option<ExternalBalancer>,
-    /// Whether the site gets each request at port 80 for which nginx has no other one.
+    /// Whether the site gets all requests at port 80 that match no other site.
     #[serde(default)]
     pub is_default_server: bool,
-    /// Form of the site.
+    /// Edition of the site template.
     #[serde(default)]
     pub edition: SiteEdition,
 }
 
 impl ManagedSite {
-    /// Returns whether any request leads through the site to its group.
+    /// Returns whether any request can reach the group through this site.
     pub fn serves_requests(&self) -> bool {
         self.behind.is_some() || self.is_default_server || !self.domains.is_empty()
     }
@@ -176,8 +173,9 @@ impl ManagedSite {
         }
     }
 
-    /// Returns the site with the domains of a grant, and the certificates that are on the disk now. After a change of the kind of
-    /// certificate, the earlier one serves until the other one is there.
+    /// Returns the site with the grant's domains and the certificates that are on disk. After a
+    /// switch between a custom certificate and certbot, the old certificate stays in use until the
+    /// new one exists.
     pub fn with_grant(self, group: &GroupName, grant: &SiteGrant) -> Self {
         let with_certificate = |domain: &Domain| {
             let usable =

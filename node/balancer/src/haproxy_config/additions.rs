@@ -1,24 +1,27 @@
-//! Lines and options that a person has added to a backend that baton writes. They stay when baton writes it again.
+//! Preserves the lines and options that an admin has added to a generated backend, when baton
+//! rewrites that backend.
 
 use super::canary::MARKER;
 use super::health_check::belongs_to_check;
 use super::syntax::{split_comment, words};
 use baton_api::view::BalancerView;
 
-/// Settings that baton writes, unless a person has chosen another value.
+/// Settings that baton writes, unless an admin has chosen another value.
 pub const DEFAULTS: [&str; 2] = ["balance roundrobin", "option redispatch 1"];
 
 /// Lines for a balancer that no node reads.
 pub const UNWATCHED_LINES: [&str; 2] =
     ["# no node of the mesh reads this HAProxy", "option http-server-close"];
 
-/// Pause between two questions to an agent. Each drain waits half of it on average. It is also the time limit for two round trips.
+/// How often HAProxy queries an agent. On average, each drain waits half of this interval. It is
+/// also the timeout for two round trips.
 pub const AGENT_INTERVAL: [&str; 2] = ["agent-inter", "500ms"];
 
-/// The same in a backend from before version 0.4.0. It stays, because its servers may be far from their balancer.
+/// Interval in backends written before version 0.4.0. baton keeps it, because their servers may be
+/// far from the balancer.
 const LEGACY_AGENT_INTERVAL: [&str; 2] = ["agent-inter", "1s"];
 
-/// Options of baton's `default-server`. A person's come after them, and so count.
+/// Options of baton's `default-server`. An admin's options follow them, and so take precedence.
 const SERVER_DEFAULTS: [[&str; 2]; 6] = [
     ["weight", "100"],
     ["inter", "1s"],
@@ -32,7 +35,8 @@ const SERVER_DEFAULTS: [[&str; 2]; 6] = [
 const SERVER_OPTIONS: [(&str, bool); 4] =
     [("check", false), ("agent-check", false), ("agent-port", true), ("agent-send", true)];
 
-/// Options that are meant for one server alone, so that a new server does not get them.
+/// Options that apply to one server only, so a new server does not copy them. The flag says whether
+/// each takes a value.
 const PER_SERVER_OPTIONS: [(&str, bool); 6] = [
     ("addr", true),
     ("id", true),
@@ -42,19 +46,19 @@ const PER_SERVER_OPTIONS: [(&str, bool); 6] = [
     ("disabled", false),
 ];
 
-/// Lines of a backend as it is now, by their kind.
+/// Current lines of a generated backend, by kind.
 #[derive(Debug, Default)]
 pub struct BackendAdditions<'a> {
     settings: Vec<&'a str>,
     default_servers: Vec<&'a str>,
-    /// Servers that baton has written, also those that have left the group.
+    /// Servers that baton has written, including those that have left the group.
     members: Vec<&'a str>,
-    /// Servers of a person, such as one for a maintenance page.
+    /// Servers that an admin has added, such as one for a maintenance page.
     custom_servers: Vec<&'a str>,
 }
 
 impl<'a> BackendAdditions<'a> {
-    /// Sorts the lines between the markers of a backend.
+    /// Classifies the lines between the markers of a backend.
     pub fn from_lines(current: &[&'a str], view: &BalancerView) -> Self {
         let (mut additions, mut previous) = (Self::default(), "");
         for line in current {
@@ -77,7 +81,7 @@ impl<'a> BackendAdditions<'a> {
         additions
     }
 
-    /// Returns whether a person has chosen another value for one of the [`DEFAULTS`].
+    /// Returns whether an admin has chosen another value for one of the [`DEFAULTS`].
     pub fn overrides(&self, default: &str) -> bool {
         let name = Vec::from_iter(words(default).take(words(default).count() - 1));
         self.settings.iter().any(|line| {
@@ -93,7 +97,8 @@ impl<'a> BackendAdditions<'a> {
         self.custom_servers.iter().map(ToString::to_string)
     }
 
-    /// Returns baton's `default-server` with a person's options, and further such lines.
+    /// Returns baton's `default-server` line with the admin's options, followed by the admin's
+    /// other `default-server` lines.
     pub fn default_servers(&self, is_http2: bool) -> impl Iterator<Item = String> {
         let (code, comment) = split_comment(self.default_servers.first().unwrap_or(&""));
         let mut added = Vec::from_iter(code.split_whitespace().skip(1));
@@ -121,7 +126,8 @@ impl<'a> BackendAdditions<'a> {
         [line].into_iter().chain(self.default_servers.iter().skip(1).map(ToString::to_string))
     }
 
-    /// Returns baton's line for a server with the options that a person has added to it. A new server gets those of the last one.
+    /// Appends to baton's line for a server the options that an admin has added to it. A new server
+    /// copies the options of the last one.
     pub fn with_options(&self, line: String) -> String {
         let name = words(&line).nth(1).unwrap_or_default().to_owned();
         let existing = self.members.iter().find(|it| words(it).nth(1) == Some(&name));
@@ -139,7 +145,8 @@ impl<'a> BackendAdditions<'a> {
     }
 }
 
-/// Returns whether baton has written this server. One that has left the group is known by its agent, or in a group without agents by its check.
+/// Returns whether baton has written this server line. A server that has left the group is
+/// recognized by `agent-send`, or in a group without agents by `check`.
 fn is_member(line: &str, view: &BalancerView) -> bool {
     let has = |word: &str| words(line).skip(3).any(|it| it == word);
     let lacks_agents = view.servers.iter().any(|it| it.agent_port.is_none());
@@ -148,7 +155,7 @@ fn is_member(line: &str, view: &BalancerView) -> bool {
         || (lacks_agents && words(line).nth(3) == Some("check") && !has("backup"))
 }
 
-/// Returns the words that belong to none of these options.
+/// Returns `words` without these options and their values.
 fn without_options<'a>(
     mut words: impl Iterator<Item = &'a str>,
     options: &[(&str, bool)],

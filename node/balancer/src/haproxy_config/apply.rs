@@ -1,4 +1,5 @@
-//! `--apply`: changes the configuration of a running HAProxy, and takes the change back if it harms the service.
+//! `baton lb haproxy --apply`: changes the configuration of a running HAProxy, and reverts the
+//! change if it takes a healthy server down.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,27 +20,29 @@ use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::config::{self, BalancerKind};
 use baton_host::keys::MeshFile;
 
-/// Default of `--reload`. It starts no HAProxy that is stopped: another program may be the balancer here.
+/// Default of `--reload`. It does not start a stopped HAProxy, because another program may be the
+/// balancer here.
 pub const DEFAULT_RELOAD_COMMAND: &str = "systemctl try-reload-or-restart haproxy";
 
-/// Times that the backend is written if the group changes meanwhile, as just after a restart of its daemons.
+/// How often the backend is written if the group keeps changing meanwhile, as it does just after
+/// its daemons restart.
 const ATTEMPTS_MAX: usize = 3;
 
-/// Result of a change.
+/// Result of `baton lb … --apply`.
 pub struct BalancerApplyReport {
     /// Name of the group's backend.
     pub backend: String,
-    /// Whether the text of the file is another one than before.
+    /// Whether the configuration has changed.
     pub changed: bool,
     /// Whether a frontend names the backend.
     pub used: bool,
-    /// Problems that a person should mend.
+    /// Problems that an admin should fix.
     pub warnings: Vec<String>,
-    /// All of this, for people.
+    /// The whole report, as text to print.
     pub message: String,
 }
 
-/// Change of one file.
+/// Change of one configuration file, in progress.
 struct ConfigChange<'a> {
     context: &'a ClientContext,
     request: &'a HaProxyRequest,
@@ -53,13 +56,13 @@ struct ConfigChange<'a> {
     warnings: Vec<String>,
 }
 
-/// Writes the backend into the file, lets HAProxy load it, and lets the node read HAProxy.
+/// Writes the backend into the file, reloads HAProxy, and makes the node read HAProxy.
 pub async fn apply(
     context: &ClientContext,
     request: &HaProxyRequest,
     file: &Path,
 ) -> Result<BalancerApplyReport, CommandError> {
-    // Only the node of this data directory can be given the backend.
+    // The backend can only be handed over to the node that owns this data directory.
     let is_local = matches!(MeshFile::read_mesh_id(&context.data_dir), Ok(Some(_)));
     let lock = is_local.then(|| managed_upstream::lock(&context.data_dir)).transpose();
     let _lock = lock
@@ -87,7 +90,8 @@ pub async fn apply(
         notes.extend(edited.notes.iter().cloned());
         change.load(&view, &edited.backend, &current, &edited.text).await?;
         if reads {
-            // A node that reads a silent HAProxy would block all rollouts of the group.
+            // Check first: a node that reads an unresponsive HAProxy would block all rollouts of
+            // the group.
             change.check_responds(&view).await?;
             let backends =
                 [std::slice::from_ref(&edited.backend), &edited.extra_backends].concat().join("+");
@@ -101,7 +105,7 @@ pub async fn apply(
         (view, _) = request
             .fetch_view_and_socket(context, &change.haproxy, &edited.text, Some(&view))
             .await?;
-        // The backend is known by now, also if several have the group's servers.
+        // Name the chosen backend, because several may have the group's servers.
         let again = HaProxyRequest { backend: Some(edited.backend.clone()), ..request.clone() };
         if again.edit_file(context, &change.haproxy, &edited.text, &view).await?.text == edited.text
         {
@@ -120,7 +124,7 @@ async fn snapshot(socket: Option<&Path>) -> Option<HealthSnapshot> {
     HealthSnapshot::read(socket?).await.ok()
 }
 
-/// Refuses a configuration whose HAProxy the node could not read.
+/// Rejects a configuration whose HAProxy the node could not read.
 async fn check_socket(
     context: &ClientContext,
     haproxy: &HaProxyInstallation,
@@ -129,7 +133,8 @@ async fn check_socket(
 ) -> Result<(), CommandError> {
     let (file, node_socket) = (haproxy.file.display(), view.socket.display());
     let Some(socket) = socket else {
-        // The state of the servers lies beside the socket, and SELinux lets HAProxy read it only in its own directory.
+        // The server-state file lies beside the socket, and SELinux lets HAProxy read it only in
+        // HAProxy's own directory.
         let advised = if Path::new("/sys/fs/selinux/enforce").exists() {
             "/var/lib/haproxy/stats"
         } else {
@@ -166,7 +171,7 @@ async fn check_socket(
 }
 
 impl ConfigChange<'_> {
-    /// Writes the new text, and tries it.
+    /// Writes the new text, reloads HAProxy, and verifies the result.
     async fn load(
         &mut self,
         view: &BalancerView,
@@ -212,14 +217,15 @@ impl ConfigChange<'_> {
                         "{reason}; for the cause: journalctl -u haproxy"
                     )));
                 }
-                // A person's own command may leave the reload to something else.
+                // A custom `--reload` command may leave the actual reload to something else.
                 self.warnings.push(format!("{reason}, so the new backend was not tried"));
             }
         }
         Ok(())
     }
 
-    /// Puts the old text back after the new one has taken a healthy server down. Returns the error of the command.
+    /// Restores the old text after the new one has taken a healthy server down. Returns the error
+    /// for the command to report.
     async fn restore(&self, trial: &ReloadTrial<'_>, tried: &str, failure: &str) -> CommandError {
         let (file, backend) = (self.haproxy.file.display(), trial.backend);
         let explanation = format!(
@@ -261,8 +267,9 @@ impl ConfigChange<'_> {
         }
     }
 
-    /// Writes and loads the old text, and returns it. If a person has deleted the backend that a frontend names, that text is not
-    /// valid by itself. The new backend without `--httpchk` then takes its place.
+    /// Writes and loads the old text, and returns the text that was loaded. The old text is invalid
+    /// if an admin has deleted a backend that a frontend names. In that case, baton writes the new
+    /// backend without `--httpchk`.
     async fn load_original(
         &self,
         view: &BalancerView,
@@ -280,7 +287,8 @@ impl ConfigChange<'_> {
         reload(self.reload_command()).map(|()| text)
     }
 
-    /// Creates the server-state file if the text names it. With `zero-warning`, HAProxy refuses the text otherwise.
+    /// Creates the server-state file if the text names it. With `zero-warning`, HAProxy refuses the
+    /// text otherwise.
     fn ensure_state_file(&self, view: &BalancerView, text: &str) -> Result<(), CommandError> {
         let path = &view.state_file;
         if self.socket.is_none() || !text.contains(&*path.to_string_lossy()) {
@@ -355,7 +363,8 @@ impl ConfigChange<'_> {
     }
 }
 
-/// Returns whether HAProxy runs without a server or an agent that its file has, as after a reload that failed.
+/// Returns whether the running HAProxy is missing a server or an agent check that its file has, as
+/// after a failed reload.
 fn is_missing_servers(running: &HealthSnapshot, backend: &str, view: &BalancerView) -> bool {
     !view.servers.iter().all(|server| {
         running.servers.iter().any(|checked| {
@@ -366,7 +375,7 @@ fn is_missing_servers(running: &HealthSnapshot, backend: &str, view: &BalancerVi
     })
 }
 
-/// Returns the problems that the configuration shows by itself.
+/// Returns warnings about the configuration and the systemd unit.
 fn config_warnings(whole: &str, name: &str, [before, after]: [&str; 2]) -> Vec<String> {
     let mut warnings = Vec::new();
     if let Some(tool) = syntax::managing_tool(after).filter(|_| before != after) {

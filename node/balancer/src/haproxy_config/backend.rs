@@ -1,22 +1,25 @@
-//! Writes a group's backend in HAProxy's configuration language.
+//! Generates a group's backend section for HAProxy.
 
 use super::additions::{BackendAdditions, DEFAULTS, UNWATCHED_LINES};
 use super::health_check::HealthCheck;
 use baton_api::view::{BalancerServer, BalancerView};
 
-/// Returns the backend `name` with the group's servers, and with all that a person has added to it.
+/// Returns the backend `name` with the group's servers, and with everything that an admin has added
+/// to it.
 ///
-/// Where no node reads HAProxy, a drain waits until the service has no connections. HAProxy would keep a connection
-/// to a server for as long as the client that last used it stays. `http-server-close` closes it after each answer.
+/// If no node reads HAProxy, a drain waits until the service has no connections. HAProxy would keep
+/// a connection to a server open as long as the client that last used it stays connected.
+/// `http-server-close` closes it after each response.
 ///
-/// When HAProxy loads its configuration, it takes each server for available until the first check, even one that is
-/// restarting at that moment. `redispatch` sends a request whose connection is refused to another server at once.
+/// After loading its configuration, HAProxy considers each server available until the first check,
+/// even one that is restarting. `redispatch` immediately sends a request whose connection is
+/// refused to another server.
 ///
-/// The agent's percentages refer to the weight of 100. HAProxy does not treat an unreachable agent as an error, so
-/// each server has a check as well, which notices a dead machine.
+/// The agent's percentages refer to the weight of 100. HAProxy does not treat an unreachable agent
+/// as an error, so each server also has a health check, which detects a dead machine.
 ///
 /// # Errors
-/// Fails if a member does not say where its service is.
+/// Fails if a member has no address or no port.
 pub fn render(name: &str, view: &BalancerView, check: &HealthCheck<'_>) -> Result<String, String> {
     let added = BackendAdditions::from_lines(&check.current_lines, view);
     let mut lines = vec![format!("backend {name}")];

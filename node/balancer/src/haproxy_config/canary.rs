@@ -1,4 +1,5 @@
-//! Lines that a backend needs for canaries and second slots: weights survive a restart of HAProxy, and users stay on their version.
+//! Adds the lines that a backend needs for canaries and second slots. They make weights survive a
+//! restart of HAProxy, and keep each user on one release.
 
 use baton_rollout::cluster::policy::RolloutStrategy;
 use baton_rollout::slot::Slot;
@@ -7,13 +8,14 @@ use super::settings::inherited_defaults;
 use super::syntax::{backend_range, keyword};
 use baton_api::view::BalancerView;
 
-/// Comment that marks these lines, so that they can be replaced in a backend that somebody else wrote.
+/// Comment that marks these lines, so that baton can replace them even in a custom backend.
 pub const MARKER: &str = " # added by baton";
 
-/// Keywords with which a backend binds users to servers already.
+/// Keywords that show that a backend already has sticky sessions.
 const STICKY_KEYWORDS: [&str; 3] = ["cookie", "stick", "use-server"];
 
-/// Returns the configuration in which the backend `name` has those of these lines that its group needs.
+/// Returns `config` with the marked lines of the backend `name` replaced by those that its group
+/// needs.
 pub fn update_lines(config: &str, name: &str, view: &BalancerView, with_cookie: bool) -> String {
     let mut lines: Vec<_> = config.lines().collect();
     let Some(section) = backend_range(&lines, name) else { return config.to_owned() };
@@ -52,9 +54,10 @@ pub fn update_lines(config: &str, name: &str, view: &BalancerView, with_cookie: 
 
 /// Returns rules that keep each user on one server.
 ///
-/// HAProxy's own `cookie` names only the server. With it, all earlier users of a server would return to it when it has become
-/// a canary: half of them in a group of two. So this cookie also says whether the server was a canary, which HAProxy knows by
-/// the weight. Other users of that server are balanced anew, and so are those of a server that drains.
+/// HAProxy's built-in `cookie` names only the server. When that server becomes a canary, all its
+/// earlier users would return to it: half of all users in a group of two. So this cookie also
+/// records whether the server was a canary, which HAProxy infers from the weight. The server's
+/// other users are rebalanced, and so are the users of a draining server.
 fn cookie_rules(view: &BalancerView) -> Vec<String> {
     let cookie = format!("baton-{}", view.group);
     let mut rules = vec![
@@ -73,7 +76,8 @@ fn cookie_rules(view: &BalancerView) -> Vec<String> {
         ]);
     }
     rules.extend([
-        // No cookie is set if the user has it already, if no server has answered, or if the answer is for shared caches.
+        // No cookie is set if the user already has it, if no server responded, or if the response
+        // is meant for shared caches.
         "acl baton_skip var(txn.baton_sent),strcmp(txn.baton) -m int eq 0".to_owned(),
         "acl baton_served var(txn.baton) -m found".to_owned(),
         "acl baton_skip res.hdr(cache-control) -m beg -i public s-maxage".to_owned(),

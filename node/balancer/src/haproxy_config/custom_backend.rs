@@ -1,4 +1,5 @@
-//! A backend that somebody else wrote: baton only adds what its servers need to be drained.
+//! Extends a custom backend (one that an admin wrote). baton adds only what the servers need to be
+//! drained.
 
 use std::collections::BTreeMap;
 
@@ -13,20 +14,20 @@ use baton_api::view::BalancerServer;
 
 /// Line that baton cannot handle.
 pub struct UnsupportedLine {
-    /// Position in the whole configuration.
+    /// Index of the line in the whole configuration.
     pub at: usize,
     pub reason: String,
 }
 
-/// New lines of a backend.
 pub struct RewrittenBackend {
     pub lines: Vec<String>,
-    /// New name of each server that has got the name of its node, by its old one.
+    /// Maps the old name of each renamed server to the name of its node.
     pub renames: BTreeMap<String, String>,
 }
 
-/// Returns a backend in which each server of the group has the name of its node, and an agent-check. The group's main backend also gets
-/// all nodes, and checks: only there does a trial notice a check that does harm.
+/// Returns the backend with each of the group's servers named after its node, and with an agent
+/// check. The main backend also gets the missing nodes and health checks. Extra backends get no
+/// health checks, because a trial would not notice a harmful check there.
 pub fn rewrite(
     parser: &BackendParser<'_>,
     backend: &BackendSection<'_>,
@@ -51,8 +52,8 @@ pub fn rewrite(
             });
         }
     }
-    // Without weights of 100, HAProxy cannot send a small share of the requests to a server. Present weights stay, and all
-    // servers get the same.
+    // HAProxy needs weights of 100 to send a small share of the requests to one server. If any
+    // server has a weight, all weights stay. Otherwise every server gets 100.
     let has_no_weights = backend.servers.iter().all(|it| it.options().value("weight").is_none());
     let (names, mut lines) = (new_names(backend, &new)?, Vec::new());
     for (at, text) in
@@ -115,7 +116,8 @@ pub fn rewrite(
             lines.push(completed.map_err(|reason| UnsupportedLine { at, reason })?);
         }
     }
-    // HAProxy takes a new server for available until its first check, although its service may not listen yet.
+    // HAProxy considers a new server available until its first check, although its service may not
+    // be listening yet.
     let mut settings = inherited_defaults(parser.lines, backend.lines.start)
         .into_iter()
         .chain(lines.iter().map(String::as_str));
@@ -131,13 +133,14 @@ fn join_names(nodes: &[&BalancerServer]) -> String {
     Vec::from_iter(nodes.iter().map(|it| it.name.as_str())).join(", ")
 }
 
-/// Returns the new name of each server that needs one. The node beside HAProxy finds a server by the name of its node.
+/// Returns the new name of each server that needs one. The node that reads HAProxy identifies a
+/// server by its node's name.
 fn new_names(
     backend: &BackendSection<'_>,
     new: &[&BalancerServer],
 ) -> Result<BTreeMap<String, String>, UnsupportedLine> {
     let mut name_owners: BTreeMap<&str, &str> = BTreeMap::new();
-    // Of two servers that lead to one node, the one that has its name keeps it.
+    // If two servers lead to one node, the one that already has the node's name keeps it.
     for (server, node) in backend.members() {
         if server.name == node.name || !name_owners.contains_key(node.name.as_str()) {
             name_owners.insert(&node.name, server.name);
@@ -166,7 +169,8 @@ fn new_names(
     Ok(renamed.map(|(server, node)| (server.name.to_owned(), node.name.clone())).collect_map())
 }
 
-/// Returns a line for a new node, or for the second slot of the same node. Options stay, unless they concern only the original.
+/// Copies a server line for a new node, or for the second slot of the same node. Options that apply
+/// only to the original are dropped.
 fn copy_server_line(
     backend: &BackendSection<'_>,
     line: &str,
@@ -199,15 +203,16 @@ fn copy_server_line(
     copy
 }
 
-/// Options that a line gets unless it has them.
+/// Options to add to a line that does not have them yet.
 struct NeededOptions {
     check: bool,
     weight: bool,
-    /// Port for the check, which an address without one needs.
+    /// Port for the check. It is needed if the address has no fixed port.
     port: bool,
 }
 
-/// Returns a line at the place of `server` with everything that a drain of this node needs.
+/// Returns `line` with all options that a drain of `node` needs. The line inherits the same
+/// defaults as `server`.
 fn add_drain_options<'a>(
     parser: &BackendParser<'_>,
     server: &ServerLine<'a>,
@@ -252,7 +257,7 @@ fn add_drain_options<'a>(
             "it has an agent-check of its own, and HAProxy asks only one agent. Remove it, so that baton can add its own at port {port}"
         ));
     }
-    // A person may have chosen to go by the agent of another group.
+    // An admin may have chosen to follow the agent of another group.
     let is_queried =
         queried.is_some_and(|agent_send| agent_send == instance || (has_agent && !is_of_group));
     let required = [
@@ -261,7 +266,7 @@ fn add_drain_options<'a>(
         (has_agent || options.value("agent-inter").is_some(), AGENT_INTERVAL.join(" ")),
         (is_queried, format!("agent-send \"{instance}\\n\"")),
     ];
-    // HAProxy would ask the agent at the address of the check.
+    // HAProxy would query the agent at the address of the health check.
     let is_elsewhere =
         !has_agent && ["addr", "agent-addr"].iter().any(|it| options.value(it).is_some());
     let address = node

@@ -1,4 +1,8 @@
-//! Change of a configuration's text that gives a group its backend. Reads and writes no file.
+//! Computes the text of an HAProxy file with a backend for a group. It does no I/O.
+//!
+//! If a custom backend (one that an admin wrote) already has the group's servers, baton extends it.
+//! Otherwise baton generates a backend. Other backends that send to the same service are *extra*
+//! backends, and are drained together with the main one.
 
 use std::ops::Range;
 
@@ -13,16 +17,18 @@ use super::{backend, canary, markers, references, settings, syntax};
 use baton_api::view::BalancerView;
 use baton_files::text_file::to_display_text;
 
-/// Backend that a person wants for a group.
+/// Options of `baton lb haproxy`.
 #[derive(Clone, Debug)]
 pub struct HaProxyRequest {
     /// Group whose servers the backend contains.
     pub group: GroupName,
-    /// Name of the backend. Without one, it is the backend that has the group's servers, or else the name of the group.
+    /// Name of the backend. Defaults to the backend that has the group's servers, or else to the
+    /// name of the group.
     pub backend: Option<String>,
-    /// Path, or method and path, for an HTTP check in a backend that baton writes.
+    /// Path, or method and path, for an HTTP check in a generated backend.
     pub httpchk: Option<String>,
-    /// Whether a backend that baton writes speaks HTTP/2 to its servers, even if their release is not probed by gRPC.
+    /// Whether a generated backend speaks HTTP/2 to its servers, even if their release has no gRPC
+    /// probe.
     pub http2: bool,
     /// Whether a group with canaries gets no cookie.
     pub no_cookie: bool,
@@ -36,44 +42,44 @@ impl HaProxyRequest {
     }
 }
 
-/// Everything that decides a change.
+/// Inputs of an edit.
 #[derive(Clone, Copy)]
 pub struct BackendEdit<'a> {
-    /// Wishes of the person.
     pub request: &'a HaProxyRequest,
-    /// Rest of the configuration.
+    /// The other files of the configuration.
     pub files: &'a SurroundingFiles,
     /// Servers of the group.
     pub view: &'a BalancerView,
     /// Names of all groups of the mesh.
     pub groups: &'a [String],
-    /// Source of the addresses of hosts.
+    /// Resolves host names.
     pub lookup: HostResolver<'a>,
 }
 
-/// Changed file.
+/// Result of an [`BackendEdit`].
 #[derive(Debug, Default)]
 pub struct EditedConfig {
-    /// New text, with LF as the end of each line.
+    /// New text of the file, with LF line endings.
     pub text: String,
     /// Name of the group's backend.
     pub backend: String,
     /// Other backends that send to the same service, and are drained with it.
     pub extra_backends: Vec<String>,
-    /// Changes that a person should know of.
+    /// Changes that an admin should know about.
     pub notes: Vec<String>,
-    /// Problems that a person should mend.
+    /// Problems that an admin should fix.
     pub warnings: Vec<String>,
 }
 
 impl BackendEdit<'_> {
-    /// Returns the file with the group's backend.
+    /// Returns the file `before` with the group's backend added or updated.
     ///
     /// # Errors
     /// The backend is ambiguous, or has a line that baton cannot handle.
     pub fn apply_to(&self, before: &str) -> Result<EditedConfig, String> {
         let (name, before) = (self.request.backend_name(), normalize_line_endings(before));
-        // This refuses a group whose servers have no port, also for a backend that somebody else wrote.
+        // Called for its error: it rejects servers without a port, even if the backend is a custom
+        // one.
         backend::render(name, self.view, &HealthCheck::default())?;
         let mut edited =
             EditedConfig { text: before, backend: name.to_owned(), ..EditedConfig::default() };
@@ -105,7 +111,8 @@ impl BackendEdit<'_> {
         Ok(edited)
     }
 
-    /// Runs `work` on the whole configuration, with this text of the file.
+    /// Parses the whole configuration, with `file_text` as the text of the edited file, and runs
+    /// `work` on it.
     fn with_parsed<T>(&self, file_text: &str, work: impl FnOnce(&ParsedConfig<'_>) -> T) -> T {
         let (whole, variables, start) =
             (self.files.full_text(file_text), self.files.variables(file_text), self.files.offset());
@@ -126,7 +133,7 @@ impl BackendEdit<'_> {
         })
     }
 
-    /// Returns the backend of somebody else that is the group's; `None` if baton is to write one.
+    /// Returns the custom backend that serves the group; `None` if baton should generate one.
     fn choose_backend(&self, config: &ParsedConfig<'_>) -> Result<Option<String>, String> {
         let (name, group) = (self.request.backend_name(), &self.view.group);
         let named = config.backends.iter().find(|it| it.name == name);
@@ -186,7 +193,8 @@ impl BackendEdit<'_> {
         }
     }
 
-    /// Refuses to add a backend if one has its name, or if it would be unused beside one that may have the group's servers.
+    /// Fails if a generated backend would conflict with an existing one: one that has the same
+    /// name, or one that may have the group's servers, which would leave the new backend unused.
     fn check_no_conflict(&self, config: &ParsedConfig<'_>, is_named: bool) -> Result<(), String> {
         let (name, group) = (self.request.backend_name(), &self.view.group);
         let is_candidate = |backend: &&BackendSection<'_>| {
@@ -202,7 +210,8 @@ impl BackendEdit<'_> {
                 ));
             }
             if backend.is_generated {
-                // baton sorts the lines between its markers.
+                // baton reorders the lines between its markers, so a section header or a
+                // conditional there would be lost.
                 let lines = config.parser.lines.iter().enumerate().skip(backend.lines.start);
                 let mut inside =
                     lines.take_while(|(_, line)| !line.trim().starts_with("# baton: end"));
@@ -248,7 +257,7 @@ impl BackendEdit<'_> {
         Ok(())
     }
 
-    /// Lets a backend of somebody else drain the group's servers.
+    /// Adds to a custom backend what it needs to drain the group's servers.
     fn extend_custom_backend(
         &self,
         edited: &mut EditedConfig,
@@ -264,7 +273,7 @@ impl BackendEdit<'_> {
                 return Err(format!("baton finds a server by the name of its node. Rename {old} to {new}, also in {}", config.quote(at)));
             }
             let (head, tail) = (lines.get(config.file_range.start..backend.lines.start), lines.get(backend.lines.end..config.file_range.end));
-            // The section may go on in the next file.
+            // The section may continue in the next file.
             let beyond = backend.lines.end.saturating_sub(config.file_range.end);
             if let Some(server) = backend.servers.iter().find(|it| it.at >= config.file_range.end) {
                 return Err(unsupported(UnsupportedLine { at: server.at, reason: "it is in another file than the head of its backend".to_owned() }));
@@ -283,7 +292,8 @@ impl BackendEdit<'_> {
         Ok(())
     }
 
-    /// Returns the further backends that send to the group's service, and warnings of the servers that nothing will drain.
+    /// Returns the extra backends that send to the group's service, and warnings about servers that
+    /// will not be drained.
     fn find_extra_backends(
         &self,
         config: &ParsedConfig<'_>,
@@ -309,7 +319,7 @@ impl BackendEdit<'_> {
             {
                 continue;
             }
-            // Sites of files share a web server and its port, and each gets a group of its own.
+            // Static sites share a web server and its port, but each one has its own group.
             let is_same = target == AgentTarget::ThisGroup
                 || config.tracks(backend, main)
                 || self.view.has_process == Some(true);
@@ -333,7 +343,8 @@ impl BackendEdit<'_> {
         (extra, warnings)
     }
 
-    /// Adds an empty backend for each other group that a frontend names. HAProxy would refuse the whole file without it.
+    /// Adds an empty backend for each other group that a frontend names. HAProxy would refuse the
+    /// whole file without it.
     fn add_other_groups(&self, edited: &mut EditedConfig) -> Result<(), String> {
         for name in self.groups {
             let whole = self.files.full_text(&edited.text);
@@ -353,12 +364,13 @@ impl BackendEdit<'_> {
         Ok(())
     }
 
-    /// Returns the text of the file with the backend that baton writes.
+    /// Returns the text of the file with a generated backend.
     fn with_generated_backend(&self, before: &str) -> Result<String, String> {
         let Self { request, files, view, .. } = self;
         let (name, head) =
             (request.backend_name(), format!("backend {}\n", request.backend_name()));
-        // An empty backend shows which settings the real one would inherit at its place.
+        // Insert an empty backend first, to see which settings the real one would inherit at that
+        // position.
         let empty = files.full_text(&markers::upsert(before, name, &head)?);
         let (lines, current): (Vec<_>, Vec<_>) =
             (empty.lines().collect(), before.lines().collect());
@@ -381,7 +393,8 @@ impl BackendEdit<'_> {
     }
 }
 
-/// Group for which the agent-checks of a backend ask. Later ones fit the group better.
+/// Which group the agent checks of a backend query. Later variants are a better match for this
+/// group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum AgentTarget {
     OtherGroup,
@@ -389,12 +402,12 @@ enum AgentTarget {
     ThisGroup,
 }
 
-/// Place of the file in the whole configuration.
+/// Whole configuration, parsed, with the position of the edited file in it.
 struct ParsedConfig<'a> {
     parser: BackendParser<'a>,
     backends: Vec<BackendSection<'a>>,
     whole: &'a str,
-    /// Lines of the file.
+    /// Line range of the edited file.
     file_range: Range<usize>,
     files: &'a SurroundingFiles,
 }
@@ -417,7 +430,8 @@ impl ParsedConfig<'_> {
         asked.map(target).max().unwrap_or(AgentTarget::NoAgent)
     }
 
-    /// Names a line of a backend that leads to a node, but not to the group's port.
+    /// Returns a message if the backend sends to one of the group's nodes, but not to the group's
+    /// port.
     fn wrong_port_message(&self, backend: &BackendSection<'_>) -> Option<String> {
         let (at, node) = backend.servers.iter().find_map(|server| {
             if let GroupRelation::OtherPort(node) = server.relation {
@@ -435,7 +449,8 @@ impl ParsedConfig<'_> {
         ))
     }
 
-    /// Whether a server of a backend takes its state from one of another backend.
+    /// Returns whether a server of `backend` takes its state from a server of the backend `other`,
+    /// by `track`.
     fn tracks(&self, backend: &BackendSection<'_>, other: &str) -> bool {
         let mut tracked = backend
             .servers
@@ -445,7 +460,8 @@ impl ParsedConfig<'_> {
             && tracked.any(|target| target.split_once('/').is_some_and(|(of, _)| of == other))
     }
 
-    /// Returns the other file that has a line, with the line's number there.
+    /// Returns the file that contains line `at`, and the line number in that file. The file is
+    /// `None` for the edited one.
     fn locate(&self, at: usize) -> (Option<String>, usize) {
         let (files, mut first) = match at {
             at if at < self.file_range.start => (&self.files.earlier, 0),

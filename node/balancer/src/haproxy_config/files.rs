@@ -1,4 +1,5 @@
-//! Files of one HAProxy as texts: the one that baton changes, and the others.
+//! Texts of HAProxy's configuration files: joins the edited file with the others, preserves line
+//! endings, and shows diffs.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,19 +9,19 @@ use similar::{Algorithm, DiffTag, capture_diff_slices};
 use super::syntax::ConfigVariables;
 use baton_files::text_file;
 
-/// Configuration around the file that is to be changed.
+/// Everything in the configuration except the edited file.
 #[derive(Debug, Default)]
 pub struct SurroundingFiles {
-    /// Files that HAProxy loads before it, each with its text.
+    /// Files that HAProxy loads before the edited file, each with its text.
     pub earlier: Vec<(PathBuf, String)>,
-    /// Files that HAProxy loads after it.
+    /// Files that HAProxy loads after the edited file.
     pub later: Vec<(PathBuf, String)>,
     /// Variables with which HAProxy is started.
     pub environment: BTreeMap<String, String>,
 }
 
 impl SurroundingFiles {
-    /// Returns the whole configuration, with `file_text` as the text of the file.
+    /// Returns the whole configuration, with `file_text` as the text of the edited file.
     pub(super) fn full_text(&self, file_text: &str) -> String {
         let texts = |files: &[(PathBuf, String)]| {
             String::from_iter(files.iter().map(|(_, text)| normalize_line_endings(text)))
@@ -28,7 +29,7 @@ impl SurroundingFiles {
         texts(&self.earlier) + &normalize_line_endings(file_text) + &texts(&self.later)
     }
 
-    /// Returns the number of lines before those of the file.
+    /// Returns the number of lines before the edited file.
     pub(super) fn offset(&self) -> usize {
         self.earlier.iter().map(|(_, text)| text.lines().count()).sum()
     }
@@ -43,7 +44,8 @@ pub fn normalize_line_endings(text: &str) -> String {
     text.lines().flat_map(|line| [line.trim_end_matches('\r'), "\n"]).collect()
 }
 
-/// Returns the `new` text in the form of the `saved` one: lines that have not changed keep their ends, and others get the usual end.
+/// Returns `new` with the line endings of `saved`. Unchanged lines keep their endings, and other
+/// lines get the most common one.
 pub fn restore_line_endings(saved: &str, new: &str) -> String {
     let (old, new) = (normalize_line_endings(saved), normalize_line_endings(new));
     if old == new {
@@ -69,7 +71,7 @@ pub fn restore_line_endings(saved: &str, new: &str) -> String {
     text
 }
 
-/// Returns each line that has any other byte, with `-` or `+` before it.
+/// Returns the lines that differ in any byte, each prefixed with `-` or `+`.
 pub fn diff(before: &str, after: &str) -> String {
     let [old, new] = [before, after].map(|text| Vec::from_iter(text.split_inclusive('\n')));
     let mut shown = Vec::new();

@@ -1,4 +1,4 @@
-//! Frontends of HAProxy that lead to a backend.
+//! Finds the HAProxy frontend through which users reach a backend.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use baton_rollout::agent::visit::BalancerSite;
 use super::syntax::{has_dynamic_target, is_used, keyword, sections, target_backend, words};
 use crate::site_frontend::{self, FrontendLookup, SiteFrontend, VisitTracking};
 
-/// Returns the entrance to a backend in the text of a `file`.
+/// Returns the preferred frontend for `backend`. `config` is the text of `file`.
 pub(crate) fn find(config: &str, backend: &str, file: &Path) -> FrontendLookup {
     if !is_used(config, backend) && !has_dynamic_target(config) {
         return FrontendLookup::Missing(format!(
@@ -41,7 +41,8 @@ pub(crate) fn find(config: &str, backend: &str, file: &Path) -> FrontendLookup {
     site_frontend::preferred(all).map_or(FrontendLookup::Unknown, FrontendLookup::Found)
 }
 
-/// Returns the name, if any, that a request needs to pass a rule; `None` if the rule asks for something else.
+/// Returns the host name that a rule requires. `Some(None)` means that the rule has no condition,
+/// and `None` that it tests something else.
 fn required_host(rule: &str, section: &[&str]) -> Option<Option<String>> {
     let condition = match Vec::from_iter(words(rule).skip(2)).as_slice() {
         _ if keyword(rule) != "use_backend" => return Some(None),

@@ -1,4 +1,5 @@
-//! End of an `--apply`: the node beside HAProxy gets the backend, and keeps its servers up to date from then on.
+//! Last step of `--apply`: hands the backend over to the local node, which then keeps its servers
+//! up to date.
 
 use baton_base::collect::CollectTree as _;
 use baton_rollout::agent::server_list::{ServerList, ServerListEntry};
@@ -13,7 +14,8 @@ use baton_api::exit::CommandError;
 use baton_api::view::{BalancerView, NodeView};
 use baton_host::config::BalancerKind;
 
-/// Writes the mandate, and returns what a person should know if it is the first one. A file that a tool manages gets none.
+/// Stores the [`ManagedUpstream`], and returns a note for the admin if the group had none. A file
+/// that a tool such as Ansible manages is not handed over.
 pub(super) async fn hand_over(
     context: &ClientContext,
     request: &HaProxyRequest,
@@ -55,7 +57,6 @@ pub(super) async fn hand_over(
     }))
 }
 
-/// Returns the servers of a view as a list.
 pub fn server_list_from_view(view: &BalancerView, nodes: &[NodeView]) -> ServerList {
     let lookup = resolver();
     let entry = |node: &NodeView| {

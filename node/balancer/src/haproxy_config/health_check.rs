@@ -1,8 +1,9 @@
-//! Health check of a backend that baton writes.
+//! Health check of a generated backend.
 //!
-//! HAProxy only tries to connect, and baton's agent says whether the service is ready. An HTTP check would ask the service a
-//! second question, with other headers and rules than `[ready]`, and could take healthy servers down. But a check that a person has
-//! chosen stays when the backend is written again.
+//! By default HAProxy only opens a TCP connection, and baton's agent reports whether the service is
+//! ready. An HTTP check would be a second readiness probe, with other headers and rules than
+//! `[ready]`, and could take healthy servers down. A check that an admin has chosen is kept when
+//! the backend is rewritten.
 
 use super::syntax::words;
 
@@ -10,12 +11,12 @@ use super::syntax::words;
 const TCP_CHECK: &str =
     "option tcp-check # only connects: baton's agent says whether the service is ready";
 
-/// Sources of the check.
+/// Inputs that determine the check.
 #[derive(Clone, Debug, Default)]
 pub struct HealthCheck<'a> {
     /// Value of `--httpchk`.
     pub httpchk: Option<&'a str>,
-    /// Lines of the backend as it is now.
+    /// Current lines of the backend.
     pub current_lines: Vec<&'a str>,
     /// Path of the release's `ready.http`.
     pub ready_path: Option<&'a str>,
@@ -41,14 +42,14 @@ pub fn belongs_to_check(line: &str) -> bool {
 }
 
 impl HealthCheck<'_> {
-    /// Returns the lines of the check.
     pub fn lines(&self) -> Vec<String> {
         let current = self.current_lines.iter().map(|line| line.trim());
         let mut lines: Vec<_> = current
             .filter(|it| belongs_to_check(it) && *it != TCP_CHECK)
             .map(str::to_owned)
             .collect();
-        // Nobody has chosen these two lines: older versions of baton copied them from the release, or from the option.
+        // No admin chose these two lines: older versions of baton copied them from the release or
+        // from `--httpchk`.
         let is_copy_of = |path: &str| {
             let request = if path.contains(' ') { path.to_owned() } else { format!("GET {path}") };
             lines

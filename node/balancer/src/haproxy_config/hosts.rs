@@ -1,4 +1,4 @@
-//! Addresses of the hosts that a configuration names.
+//! Resolves the host names in a balancer's configuration, to match its servers with nodes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
@@ -8,8 +8,8 @@ use baton_rollout::agent::server_list::host_of;
 
 use baton_api::view::NodeView;
 
-/// Returns a function that looks each host up once. An address of this machine also stands for the loopback addresses, by which HAProxy
-/// may reach a service beside it.
+/// Returns a caching resolver. A host on this machine also resolves to the loopback addresses,
+/// because HAProxy may reach a local service through them.
 pub fn resolver() -> impl Fn(&str) -> Vec<IpAddr> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let ips = Vec::from_iter(
@@ -34,7 +34,8 @@ pub fn resolver() -> impl Fn(&str) -> Vec<IpAddr> {
     }
 }
 
-/// Returns a [`resolver`] for which a host of a node also stands for its other addresses, if no other node has announced these.
+/// Returns a [`resolver`] that resolves a node's host to the node's other addresses as well, unless
+/// another node has announced them too.
 pub(crate) fn resolver_with_nodes(nodes: &[NodeView]) -> impl Fn(&str) -> Vec<IpAddr> + use<> {
     let is_unique = |address: &&String| {
         nodes

@@ -1,7 +1,8 @@
-//! HAProxy on this machine: the files that it loads, and its variables.
+//! Finds the files and environment variables that the local HAProxy loads, and writes a file after
+//! HAProxy has validated it.
 //!
-//! HAProxy may load several files, and refuses all of them if two have a backend of one name. So a change of one file is always
-//! judged together with the others.
+//! HAProxy may load several files, and rejects all of them if two have a backend with the same
+//! name. So a change to one file is always validated together with the others.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,10 +21,10 @@ use baton_files::text_file;
 /// Largest file in bytes. Ten thousand backends fit into it.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// HAProxy that loads the file which is to be changed.
+/// The HAProxy that loads the edited file.
 #[derive(Debug, Default)]
 pub struct HaProxyInstallation {
-    /// File to change, after all links.
+    /// File to edit, with symlinks resolved.
     pub file: PathBuf,
     /// Text of the file when it was first read.
     original_text: String,
@@ -38,7 +39,8 @@ struct Invocation {
 }
 
 impl HaProxyInstallation {
-    /// Finds the running HAProxy that loads `file`, or else the unit that would. Without either, the file stands alone.
+    /// Finds the running HAProxy that loads `file`, or else the unit that would. Without either,
+    /// the file stands alone.
     pub fn for_file(file: &Path) -> Result<Self, CommandError> {
         let file = file.canonicalize().map_err(|error| unreadable(file, &error))?;
         // The command runs as root, and any user can start a process of this name.
@@ -71,7 +73,7 @@ impl HaProxyInstallation {
         })
     }
 
-    /// Returns the present text of the file, with LF as the end of each line.
+    /// Returns the current text of the file, with LF line endings.
     pub fn read(&self) -> Result<String, CommandError> {
         read(&self.file).map(|text| files::normalize_line_endings(&text))
     }
@@ -95,7 +97,7 @@ impl HaProxyInstallation {
         others.chain([&self.file]).find(|path| changed(*path).is_ok_and(|at| at > time))
     }
 
-    /// Returns the whole configuration, with `file_text` as the text of the file.
+    /// Returns the whole configuration, with `file_text` as the text of the edited file.
     pub fn full_text(&self, file_text: &str) -> String {
         self.files.full_text(file_text)
     }
@@ -172,13 +174,14 @@ impl Invocation {
         })
     }
 
-    /// Reads `haproxy.service`, which takes its options from variables such as `CONFIG` and `EXTRAOPTS`.
+    /// Reads `haproxy.service`, which takes its options from variables such as `CONFIG` and
+    /// `EXTRAOPTS`.
     fn from_unit() -> Option<Self> {
         let mut show = Command::new("systemctl");
         show.args(["show", "--property=ExecStart,Environment,EnvironmentFiles", "haproxy"]);
         let shown = String::from_utf8(show.stdin(Stdio::null()).output().ok()?.stdout).ok()?;
         let values = |key| shown.lines().filter_map(move |line| line.strip_prefix(key));
-        // An assignment with spaces stands in quotes.
+        // An assignment that contains spaces is quoted.
         let quoted = values("Environment=").flat_map(|line| line.split('"').enumerate());
         let unit_assignments =
             quoted.flat_map(|(at, part)| part.split(move |sign| sign == ' ' && at % 2 == 0));
@@ -197,7 +200,8 @@ impl Invocation {
         Some(Self { args: words, variables, directory: "/".into() })
     }
 
-    /// Returns the files that `-f` names. A directory stands for its files `*.cfg` (management guide, section 3).
+    /// Returns the files that `-f` names. A directory stands for its files `*.cfg` (management
+    /// guide, section 3).
     fn files(&self) -> Vec<PathBuf> {
         let pairs = self.args.iter().zip(self.args.iter().skip(1));
         let named = pairs.filter(|(option, _)| *option == "-f").map(|(_, path)| path);

@@ -1,6 +1,7 @@
-//! Mandate that `--apply` gives to the node beside a balancer: one backend or upstream of one file, whose servers the node keeps up to date.
+//! A *managed upstream* is an HAProxy backend or nginx upstream whose servers the local node keeps
+//! up to date. `baton lb … --apply` creates the record that permits this.
 //!
-//! Each group has a file in the data directory. Older daemons ignore it.
+//! Each group's record is a file in the data directory. Older daemons ignore it.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,45 +22,44 @@ use baton_host::config::BalancerKind;
 
 pub(crate) const DIRECTORY: &str = "balancer";
 
-/// Backend that the node keeps up to date.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManagedUpstream {
-    /// Program that has the backend.
     pub balancer: BalancerKind,
-    /// Options that the servers had in an upstream that baton has taken over.
+    /// nginx only: options that the servers had in an upstream that baton has taken over.
     pub server_options: Vec<String>,
-    /// Order and weights that they had there, if a hash goes by these.
+    /// nginx only: order and weights of the servers in that upstream, if it balances by a hash.
     #[serde(default)]
     pub shares: HashWeights,
     /// Whether the group has other balancers, too.
     #[serde(default)]
     pub is_shared: bool,
-    /// Maintenance of the group, as the log had it last.
+    /// The group's maintenance, as last seen in the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<baton_base::id::LogIndex>,
-    /// Site that baton writes for the group, if a person has given it domains.
+    /// nginx site that baton writes for the group, if an admin has given the group domains.
     #[serde(default)]
     pub site: Option<ManagedSite>,
     /// Configuration file that has the backend.
     pub file: PathBuf,
     /// Main backend of the group.
     pub backend: String,
-    /// Other backends that are drained with it.
+    /// Extra backends, which are drained together with the main one.
     pub further: Vec<String>,
     /// Whether the users of a canary get no cookie.
     pub no_cookie: bool,
     /// Command that makes HAProxy load the file.
     pub reload: String,
-    /// Ports that the servers had at the `--apply`. No server gets in with others.
+    /// Ports that the servers had at the `--apply`. A server with other ports is not added.
     pub ports: Vec<Ports>,
     /// Servers that the backend has.
     pub list: ServerList,
-    /// Texts of the file before and after a change whose trial has not ended.
+    /// Text of the file before and after a change that is not verified yet. It allows an undo after
+    /// a crash.
     pub untried: Option<[String; 2]>,
-    /// New ports of that change.
+    /// New ports of the unverified change.
     #[serde(default, skip_serializing_if = "NextPorts::is_empty")]
     pub untried_ports: NextPorts,
-    /// Reasons why the list does not follow the group, each with the command that helps.
+    /// Reasons why the server list does not follow the group, each with the command that fixes it.
     pub problems: Vec<(String, String)>,
 }
 
@@ -68,7 +68,6 @@ fn path(data_dir: &Path, group: &GroupName) -> PathBuf {
 }
 
 impl ManagedUpstream {
-    /// Returns the mandate for a group, if there is one.
     pub fn load(data_dir: &Path, group: &GroupName) -> io::Result<Option<Self>> {
         match fs::read(path(data_dir, group)) {
             Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
@@ -77,12 +76,11 @@ impl ManagedUpstream {
         }
     }
 
-    /// Replaces the group's mandate on the disk.
     pub fn store(&self, data_dir: &Path, group: &GroupName) -> io::Result<()> {
         file::replace(&path(data_dir, group), &serde_json::to_string_pretty(self)?)
     }
 
-    /// Deletes the group's mandate, if there is one.
+    /// Deletes the group's record, if there is one.
     pub fn remove(data_dir: &Path, group: &GroupName) -> io::Result<()> {
         match fs::remove_file(path(data_dir, group)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -91,7 +89,8 @@ impl ManagedUpstream {
     }
 }
 
-/// Waits until neither a command nor the daemon changes a balancer's files. They wait in turn until the result is dropped.
+/// Takes the lock that commands and the daemon hold while they change a balancer's files. Blocks
+/// until it is free. Dropping the result releases it.
 pub fn lock(data_dir: &Path) -> io::Result<File> {
     let directory = data_dir.join(DIRECTORY);
     FileAccess::Private.ensure_directory(&directory)?;

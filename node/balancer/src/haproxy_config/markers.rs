@@ -1,4 +1,5 @@
-//! Edits baton's part of a configuration file. It lies between two marker lines, and nothing outside them changes.
+//! Replaces a generated backend in a configuration file. It lies between two marker comments, and
+//! nothing outside them changes.
 
 use super::syntax::backend_name;
 
@@ -6,16 +7,18 @@ fn marker_lines(name: &str) -> [String; 2] {
     ["begin", "end"].map(|word| format!("# baton: {word} of backend {name}"))
 }
 
-/// Returns those lines of a backend that stand before its second marker.
+/// Returns the lines of a backend that come before its end marker.
 pub fn lines_before_end<'a>(lines: &[&'a str], name: &str) -> Vec<&'a str> {
     let [_, end] = marker_lines(name);
     lines.iter().copied().take_while(|line| line.trim() != end).collect()
 }
 
-/// Returns the file with `text` between the markers of this backend. Replaces the old part, or appends a new one.
+/// Returns the file with `text` between the markers of this backend. Replaces the old part, or
+/// appends a new one.
 ///
 /// # Errors
-/// Fails if a marker is missing or misplaced, or if the file has such a backend outside of them.
+/// Fails if a marker is missing or misplaced, or if the file has a backend of this name outside the
+/// markers.
 pub fn upsert(before: &str, name: &str, text: &str) -> Result<String, String> {
     let [begin, end] = marker_lines(name);
     let lines: Vec<_> = before.lines().collect();

@@ -1,11 +1,12 @@
-//! Configuration of HAProxy: the backend of a group, as the mesh knows it.
+//! `baton lb haproxy`: writes a group's backend into HAProxy's configuration, and keeps its servers
+//! up to date.
 //!
-//! * `syntax`, `settings`, `servers`: what a text says; `files`: the texts of one HAProxy; `edit`: the change of a text
-//! * `backend`, `health_check`, `canary`: lines that baton writes; `additions`: those of people among them; `section`: their place in the file
-//! * `existing`, `references`: backends of other people
-//! * `installation`, `socket`, `hosts`: the HAProxy of this machine
-//! * `apply`: changes a running HAProxy, with a `trial`; `reader`: lets the node read it from then on
-//! * `handover`, `mandate`: the backend becomes the node's; `relist`, `server_list`: the node changes its servers
+//! There are two kinds of backend. A *generated* one stands between baton's marker comments, and
+//! baton rewrites it. A *custom* one was written by an admin, and baton only adds what its servers
+//! need to be drained.
+//!
+//! [`BackendEdit`] computes the new text. [`apply`] writes it, reloads HAProxy and verifies the
+//! result.
 
 mod additions;
 mod apply;
@@ -48,7 +49,7 @@ pub use hosts::resolver;
 pub(crate) use hosts::resolver_with_nodes;
 pub use server_lines::HostResolver;
 
-/// Returns the text of the backend.
+/// Returns the text of a generated backend for the group.
 pub async fn render_backend(
     context: &ClientContext,
     request: &HaProxyRequest,
@@ -74,7 +75,8 @@ pub async fn diff(
 }
 
 impl HaProxyRequest {
-    /// Returns the group. Its servers keep the addresses of an `earlier` view.
+    /// Returns the group's servers at addresses that this machine can reach. They keep their
+    /// addresses from the `earlier` view where possible.
     async fn fetch_view(
         &self,
         context: &ClientContext,
@@ -92,7 +94,8 @@ impl HaProxyRequest {
         Ok(view)
     }
 
-    /// Returns the group as this HAProxy is to know it, and its stats socket. `file_text` is the text of its file.
+    /// Returns the view of the group for this HAProxy, and its stats socket. `file_text` is the
+    /// text of the file to edit.
     async fn fetch_view_and_socket(
         &self,
         context: &ClientContext,
@@ -103,7 +106,8 @@ impl HaProxyRequest {
         let mut view = self.fetch_view(context, earlier).await?;
         view.watched |= node_setup::can_configure_node(context);
         let socket = socket::choose(haproxy, file_text, &view).await;
-        // A node that reads HAProxy, and whose configuration stays, keeps the file beside its own socket.
+        // If the node already reads HAProxy and baton cannot change the node's configuration, the
+        // state file stays beside the node's socket.
         if let Some(socket) =
             socket.as_ref().filter(|_| !view.read_here || node_setup::can_configure_node(context))
         {
@@ -112,7 +116,7 @@ impl HaProxyRequest {
         Ok((view, socket))
     }
 
-    /// Returns the file with the group's backend.
+    /// Returns the file with the group's backend added or updated.
     async fn edit_file(
         &self,
         context: &ClientContext,

@@ -1,4 +1,5 @@
-//! Node beside a balancer, which reads it from the first `--apply` on.
+//! Makes the local node read a balancer after the first `--apply`, and waits until the mesh has its
+//! first report.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,14 +15,14 @@ use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::config::BalancerKind;
 use baton_host::daemon;
 
-/// Time limit until HAProxy reports every server. Each one needs a check and an agent's answer, and there may be
-/// many.
+/// Time for the balancer to report every server. Each one needs a check and a response from its
+/// agent, and there may be many.
 const SERVERS_SEEN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Time in which the leader has asked a node for its first reading, and has got it.
+/// Time for the leader to request and receive the node's first report.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Poll interval, the same as that at which the node reads HAProxy.
+/// Matches the interval at which the node polls the balancer.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns whether [`configure_node`] can change the configuration of the node on this machine.
@@ -29,7 +30,7 @@ pub fn can_configure_node(context: &ClientContext) -> bool {
     Path::new(DEFAULT_CONFIG).exists() && daemon::is_installed(context)
 }
 
-/// Refuses a group for which this node reads the other kind of balancer.
+/// Fails if this node already reads the other kind of balancer for the group.
 pub fn check_kind(view: &BalancerView, expected: BalancerKind) -> Result<(), CommandError> {
     let Some(other) = view.balancer.filter(|it| *it != expected) else { return Ok(()) };
     Err(CommandError::refused(format!(
@@ -40,7 +41,8 @@ pub fn check_kind(view: &BalancerView, expected: BalancerKind) -> Result<(), Com
     )))
 }
 
-/// Makes the node on this machine read a balancer, where the package's unit runs it. `edit` changes its configuration.
+/// Makes the local node read a balancer: applies `edit` to the node's configuration, and restarts
+/// the daemon if that changes it. Does nothing unless the package's systemd unit runs the node.
 pub async fn configure_node<E: std::fmt::Display>(
     context: &ClientContext,
     edit: impl FnOnce(&str) -> Result<String, E>,
@@ -61,8 +63,9 @@ pub async fn configure_node<E: std::fmt::Display>(
     Ok(())
 }
 
-/// Waits until the node has read each server from HAProxy, and the whole mesh knows that this node reads it. A rollout that
-/// began earlier would restart servers without waiting for HAProxy.
+/// Waits until the node has read each server from the balancer, and the whole mesh knows that this
+/// node reads it. A rollout that started earlier would restart servers without waiting for the
+/// balancer.
 pub async fn wait_until_seen(
     client: &ApiClient,
     written: &BalancerView,
@@ -86,8 +89,9 @@ pub async fn wait_until_seen(
     }
 }
 
-/// Gives the leader time to get the first reading. A deployment before that would call the balancer silent and all servers
-/// down. Servers that are really down are no failure of this command.
+/// Gives the leader time to get the first report. An earlier deployment would consider the balancer
+/// unreachable and all servers down. The timeout is not an error, because servers may really be
+/// down.
 pub async fn wait_until_reported(
     client: &ApiClient,
     group: &GroupName,

@@ -1,4 +1,4 @@
-//! Lines that name a server, and so must follow when it is renamed.
+//! Finds and updates the lines that refer to a server by name, for when baton renames that server.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +6,9 @@ use super::canary::MARKER;
 use super::server_lines::BackendSection;
 use super::syntax::{backend_name, keyword, split_comment, starts_section, with_word_at, words};
 
-/// Returns a line that refers to one of the renamed servers in a way that baton does not change, with that server's old and new name.
-/// `is_in_edited_file` says whether a line is in the file that baton changes.
+/// Returns the index of a line that refers to a renamed server in a way that baton cannot update,
+/// with the server's old and new name. `is_in_edited_file` says whether a line is in the edited
+/// file.
 pub fn find_unsupported<'a>(
     lines: &[&str],
     is_in_edited_file: impl Fn(usize) -> bool,

@@ -1,4 +1,5 @@
-//! Lines of servers in a configuration, and the node that each one leads to.
+//! Parses the `server` lines of an HAProxy configuration, and matches each one with the node that
+//! it leads to.
 
 use std::net::IpAddr;
 use std::ops::{Range, RangeInclusive};
@@ -13,7 +14,7 @@ use baton_api::view::{BalancerServer, BalancerView};
 /// Function that returns the addresses of a host, the most direct one first.
 pub type HostResolver<'a> = &'a dyn Fn(&str) -> Vec<IpAddr>;
 
-/// Section that can have servers.
+/// A `backend` or `listen` section.
 pub struct BackendSection<'a> {
     pub name: &'a str,
     /// Lines of the section in the whole configuration.
@@ -23,9 +24,9 @@ pub struct BackendSection<'a> {
     pub servers: Vec<ServerLine<'a>>,
 }
 
-/// Line `server` or `server-template`.
+/// A `server` or `server-template` line.
 pub struct ServerLine<'a> {
-    /// Position in the whole configuration.
+    /// Index of the line in the whole configuration.
     pub at: usize,
     pub text: &'a str,
     pub name: &'a str,
@@ -39,18 +40,18 @@ pub struct ServerLine<'a> {
 /// Relation of a server to the group.
 pub enum GroupRelation<'a> {
     Member(&'a BalancerServer, ServerLineAddress),
-    /// The server is on the host of this node, at another port.
+    /// The server is on this node's host, but at another port.
     OtherPort(&'a BalancerServer),
     Unrelated,
-    /// baton cannot tell, or cannot use the line, for this reason.
+    /// baton cannot determine the relation, or cannot use the line, for this reason.
     Unclear(&'static str),
 }
 
-/// Address of a server.
 pub struct ServerLineAddress {
     /// Text before the port, with a prefix such as `ipv4@`.
     pub before_port: String,
-    /// Offset such as `+1000`, or nothing, if HAProxy goes by the port at which the request has arrived.
+    /// Set if HAProxy uses the port at which the request arrived: an offset such as `+1000`, or an
+    /// empty string.
     pub relative_port: Option<String>,
 }
 
@@ -83,7 +84,7 @@ impl<'a> ServerLine<'a> {
         if let GroupRelation::Member(node, _) = self.relation { Some(node) } else { None }
     }
 
-    /// Returns the same server with another line.
+    /// Returns the options that this server would have if `line` were its text.
     pub fn options_for_line(&self, line: &'a str) -> ServerOptions<'a> {
         ServerOptions(self.inherited.iter().copied().chain(raw_words(line).skip(3)).collect())
     }
@@ -102,7 +103,7 @@ impl<'a> ServerOptions<'a> {
         self.0.iter().rev().find(|it| it.trim_start_matches("no-") == name).map(|it| *it == name)
     }
 
-    /// Returns the words with a variable.
+    /// Returns the words that contain a variable.
     pub fn with_variables(&self) -> impl Iterator<Item = &'a str> {
         self.0.iter().copied().filter(|it| it.contains('$'))
     }
@@ -116,7 +117,7 @@ impl<'a> ServerOptions<'a> {
     }
 }
 
-/// Whole configuration, as one group sees it.
+/// Parses the backends of a whole configuration, relative to one group.
 pub struct BackendParser<'a> {
     pub lines: &'a [&'a str],
     pub variables: &'a ConfigVariables,
@@ -184,7 +185,7 @@ impl<'a> BackendParser<'a> {
             rest.rsplit_once(':').filter(|_| !rest.ends_with(']')).unwrap_or((rest, ""));
         let before_port = address.split_at(address.len() - rest.len() + host.len()).0.to_owned();
         let has_port = port.starts_with(|it: char| it.is_ascii_digit());
-        // Without a port, or with a sign before it, HAProxy goes by that of the frontend.
+        // Without a port, or with a sign before it, HAProxy derives the port from the frontend's.
         let (ports, offset) = match has_port {
             true => (Vec::from_iter(port.parse().ok().map(|it: u16| it..=it)), Some(0)),
             false => (
@@ -205,7 +206,7 @@ impl<'a> BackendParser<'a> {
                 .filter(|server| server.port.and_then(is_reached) == Some(true)),
         );
         if is_template {
-            // The records of a service in DNS bring their own ports.
+            // DNS SRV records carry their own ports.
             let may_be_group = !at_port.is_empty() || host.starts_with('_');
             let reason = "server-template numbers its servers, and baton needs a line `server` for each node";
             return Some(if may_be_group {
@@ -224,7 +225,7 @@ impl<'a> BackendParser<'a> {
                 },
             ));
         }
-        // A name is not looked up for this, because a file can have thousands.
+        // Host names are not resolved here, because a file can have thousands.
         let is_host = |node: &&BalancerServer| {
             node.name == host
                 || node.host.as_ref().is_some_and(|it| it.trim_matches(['[', ']']) == host)
@@ -238,7 +239,8 @@ impl<'a> BackendParser<'a> {
         )
     }
 
-    /// Returns the node at an address, whatever the line calls it. Another address may still lead to the node that it names.
+    /// Returns the node that best matches a line: by exact address, then by any shared address, and
+    /// then by name.
     fn match_node(
         &self,
         nodes: &[&'a BalancerServer],
@@ -282,7 +284,7 @@ impl<'a> BackendParser<'a> {
         Vec::from_iter(addresses.iter().flat_map(|it| it.split(',')).filter_map(range))
     }
 
-    /// Returns the instance for which the agent-check of a server asks.
+    /// Returns the instance name that a server's `agent-send` sends to the agent.
     pub fn queried_instance(&self, options: &ServerOptions<'_>) -> Option<String> {
         Some(
             self.variables

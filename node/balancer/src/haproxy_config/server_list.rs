@@ -1,4 +1,5 @@
-//! Change of a configuration's text that adds, moves and removes the servers of a group. Reads and writes no file.
+//! Computes the text of an HAProxy file after a group's servers are added, moved or removed. It
+//! does no I/O.
 
 use std::net::IpAddr;
 
@@ -12,7 +13,7 @@ use super::settings::inherited_defaults;
 use super::syntax::{backend_range, keyword, with_word_at, words};
 use baton_api::view::{BalancerServer, BalancerView};
 
-/// Returns the servers of a list, each at the address where it has proved its key.
+/// Returns the servers of a list, each at the address where its identity was verified.
 pub(super) fn to_servers(list: &ServerList) -> Vec<BalancerServer> {
     let slots = list.iter().flat_map(|(name, entry)| {
         entry.ports.balanced_slots().map(move |slot| (name, entry, slot))
@@ -36,7 +37,8 @@ fn host(entry: &ServerListEntry) -> String {
     }
 }
 
-/// Returns the text in which `backends`, the main one first, have gone from one list to the next.
+/// Returns `text` with the servers of `backends` changed from the `old` list to the `new` one. The
+/// main backend comes first.
 ///
 /// # Errors
 /// The backend has a line that baton cannot handle.
@@ -57,7 +59,8 @@ pub(super) fn update_text(
             addresses.map_or_else(|| line.to_owned(), |(old, new)| replace_address(line, old, new)),
         )
     });
-    // A new server gets the options of a present one, which may be about to leave.
+    // Add before removing: a new server copies the options of an existing one, which may be about
+    // to leave.
     let all = with_list(&old.clone().into_iter().chain(new.clone()).collect_map(), &moved)?;
     let stays = |name: &NodeName| new.contains_key(name) || !old.contains_key(name);
     with_list(
@@ -66,7 +69,8 @@ pub(super) fn update_text(
     )
 }
 
-/// Replaces or deletes each line `server` of these backends, by the node that it is named after.
+/// Maps each `server` line of these backends through `change`, which gets the name of the line's
+/// node. `None` deletes the line.
 fn map_server_lines(
     text: &str,
     backends: &[&str],
@@ -83,7 +87,8 @@ fn map_server_lines(
     lines.iter().enumerate().filter_map(line).map(|line| line + "\n").collect()
 }
 
-/// Puts the new address wherever a line has the old one. Any other address is a person's choice, such as a second network.
+/// Replaces the old address in a line by the new one. Any other address stays, because an admin
+/// chose it, for example for a second network.
 fn replace_address(line: &str, old: &ServerListEntry, new: &ServerListEntry) -> String {
     let (before, after) = (host(old), host(new));
     let bare = |host: &str| host.trim_matches(['[', ']']).to_owned();
@@ -102,8 +107,8 @@ fn replace_address(line: &str, old: &ServerListEntry, new: &ServerListEntry) -> 
     result
 }
 
-/// Lets a backend load the server-state file. After each reload, HAProxy would otherwise send users to a dead machine until its first
-/// check has timed out.
+/// Makes a backend load the server-state file. Otherwise, after each reload, HAProxy would send
+/// users to a dead machine until its first check times out.
 fn with_state_file(edit: &BackendEdit<'_>, text: &str, backend: &str) -> String {
     let whole = edit.files.full_text(text);
     let all = Vec::from_iter(whole.lines());
@@ -146,7 +151,8 @@ mod tests {
         servers.iter().map(entry).collect()
     }
 
-    /// Returns the text after an `--apply` with the first list, and after the change to the second one.
+    /// Returns the text after an `--apply` with the first list, and after the change to the second
+    /// one.
     fn apply_and_update(text: &str, lists: [&[(u8, u8)]; 2]) -> [String; 2] {
         let [old, new] = lists.map(list);
         let (group, backend) = ("web".parse().unwrap(), Some("web".to_owned()));

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use super::syntax::{backend_range, sections, starts_section, words};
 
-/// HAProxy's defaults for the pause between two checks, and for the failures after which a server is down.
+/// HAProxy's defaults for the interval between two checks, and for the number of failures after
+/// which a server is down.
 const DEFAULT_INTER: Duration = Duration::from_secs(2);
 const DEFAULT_FALL: u32 = 3;
 
-/// Returns the lines of the `defaults` whose settings the section at this line inherits: the one that it names, or else the last before it.
+/// Returns the lines that the section at line `at` inherits. They come from the `defaults` section
+/// that it names with `from`, or else from the last one before it.
 pub fn inherited_defaults<'a>(lines: &[&'a str], at: usize) -> Vec<&'a str> {
     let named =
         |head: &str| words(head).skip(1).skip_while(|it| *it != "from").nth(1).map(str::to_owned);
@@ -21,7 +23,7 @@ pub fn inherited_defaults<'a>(lines: &[&'a str], at: usize) -> Vec<&'a str> {
         };
         lines.iter().take(before).rposition(is_match)
     };
-    // Such a section may name an earlier one itself.
+    // A `defaults` section may itself inherit from an earlier one.
     let first =
         find(at, lines.get(at).filter(|it| starts_section(it)).and_then(|head| named(head)));
     let starts =
@@ -46,7 +48,8 @@ fn mode<'a>(lines: &[&'a str], section: Range<usize>) -> &'a str {
     with_defaults(lines, section).into_iter().rev().find_map(mode).unwrap_or("tcp")
 }
 
-/// Returns whether a frontend in mode `http` sends to a backend in mode `tcp`, which HAProxy refuses.
+/// Returns whether a frontend in mode `http` sends to a backend in mode `tcp`, which HAProxy
+/// refuses.
 pub fn needs_http_mode(config: &str, backend: &str) -> bool {
     let lines: Vec<_> = config.lines().collect();
     let sends = |section: &Range<usize>| {
@@ -56,7 +59,8 @@ pub fn needs_http_mode(config: &str, backend: &str) -> bool {
         && sections(&lines).into_iter().filter(sends).any(|it| mode(&lines, it) == "http")
 }
 
-/// Returns the time in which HAProxy checks each server of a backend `fall` times, and in which a check that hangs has ended.
+/// Returns how long HAProxy needs to check each server of a backend `fall` times, and for a hanging
+/// check to time out.
 pub fn check_duration(config: &str, backend: &str) -> Duration {
     let lines: Vec<_> = config.lines().collect();
     let all = with_defaults(&lines, backend_range(&lines, backend).unwrap_or_default());
@@ -78,7 +82,8 @@ pub fn check_duration(config: &str, backend: &str) -> Duration {
         match words(line).next() {
             Some("default-server") => common = (inter, fall),
             Some("server") => {
-                // The first check begins within `inter`, may take as long to connect, and then has `timeout check`.
+                // The first check begins within `inter`, may take as long to connect, and then has
+                // `timeout check`.
                 let first = timeout
                     .map(|check_timeout| inter.saturating_mul(2).saturating_add(check_timeout));
                 longest = longest.max(inter.saturating_mul(fall)).max(first.unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Stats socket of the HAProxy whose configuration is changed.
+//! Finds the stats socket in HAProxy's configuration.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,8 @@ use super::syntax::{raw_words, words};
 use crate::haproxy_checks::HealthSnapshot;
 use baton_api::view::BalancerView;
 
-/// Returns the socket at which to read HAProxy; `None` if the configuration has none that the node could use.
+/// Returns the socket at which to read HAProxy; `None` if the configuration has none that the node
+/// could use.
 pub async fn choose(
     haproxy: &HaProxyInstallation,
     file_text: &str,
@@ -20,7 +21,8 @@ pub async fn choose(
     if configured.iter().any(|socket| is_same_path(socket, &view.socket)) {
         return Some(view.socket.clone());
     }
-    // HAProxy in a container names another path than the one at which the node reads it already.
+    // An HAProxy in a container configures a different path than the one at which the node already
+    // reads it.
     for socket in configured.iter().chain(view.read_here.then_some(&view.socket)) {
         if HealthSnapshot::read(socket).await.is_ok() {
             return Some(socket.clone());
@@ -29,7 +31,8 @@ pub async fn choose(
     configured.into_iter().next()
 }
 
-/// `/var/run` is a link to `/run`, and the socket exists only while HAProxy runs.
+/// Resolves only the directories: `/var/run` is a link to `/run`, and the socket exists only while
+/// HAProxy runs.
 fn is_same_path(a: &Path, b: &Path) -> bool {
     let real = |path: &Path| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
     a == b || real(a).is_some_and(|a| Some(a) == real(b))
@@ -42,7 +45,8 @@ pub fn is_limited(files: &SurroundingFiles, file_text: &str, socket: &Path) -> b
         .any(|(is_limited, path)| *is_limited && is_same_path(path, socket))
 }
 
-/// Returns the paths in the lines `stats socket`, each with whether it has `level user`. These come last.
+/// Returns the path of each `stats socket` line, and whether it has `level user`. Sockets with
+/// `level user` come last.
 fn configured_sockets(files: &SurroundingFiles, file_text: &str) -> Vec<(bool, PathBuf)> {
     let (config, variables) = (files.full_text(file_text), files.variables(file_text));
     let socket = |line: &str| {

@@ -1,4 +1,5 @@
-//! Words, variables and sections of HAProxy's configuration (configuration manual, section 2).
+//! Splits HAProxy's configuration into words and sections, and expands its variables (configuration
+//! manual, section 2).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,7 +30,7 @@ const SECTION_KEYWORDS: [&str; 19] = [
 /// Longest value of a word in bytes. Each `setenv` could double it.
 const VALUE_BYTES_MAX: usize = 4096;
 
-/// Returns the places of a line's words. Quotes and backslashes can keep spaces in a word.
+/// Returns the byte ranges of a line's words. Quotes and backslashes can keep spaces in a word.
 pub fn word_ranges(line: &str) -> Vec<Range<usize>> {
     let (code, mut ranges) = (split_comment(line).0, Vec::new());
     let (mut start, mut quote, mut is_escaped) = (None, None, false);
@@ -127,7 +128,8 @@ impl ConfigVariables {
         known
     }
 
-    /// Returns what HAProxy makes of a word; `None` if a variable in it is not known.
+    /// Expands the quotes, escapes and variables of a word as HAProxy does; `None` if a variable is
+    /// unknown.
     pub fn expand(&self, word: &str) -> Option<String> {
         let (mut text, mut quote, mut rest) = (String::new(), None, word.chars());
         while let Some(c) = rest.next() {
@@ -163,7 +165,7 @@ impl ConfigVariables {
     }
 }
 
-/// Returns the number of `.if` around each line. baton does not know which of their conditions hold.
+/// Returns how many `.if` blocks enclose each line. baton does not evaluate their conditions.
 pub fn condition_depths(lines: &[&str]) -> Vec<usize> {
     let after = |depth: &mut usize, line: &&str| {
         *depth = match keyword(line) {
@@ -200,7 +202,7 @@ pub fn has_backend(config: &str, name: &str) -> bool {
     config.lines().any(|line| backend_name(line) == Some(name))
 }
 
-/// Returns the lines of the backend `name`, whoever has written it.
+/// Returns the line range of the backend `name`, whether generated or custom.
 pub fn backend_range(lines: &[&str], name: &str) -> Option<Range<usize>> {
     let is_named = |section: &Range<usize>| {
         lines.get(section.start).and_then(|it| backend_name(it)) == Some(name)
@@ -220,12 +222,13 @@ pub fn is_used(config: &str, name: &str) -> bool {
     config.lines().any(|line| target_backend(line) == Some(name))
 }
 
-/// Returns whether a frontend may send to any backend, because it takes the name from a request or a variable.
+/// Returns whether a frontend may send to any backend, because it takes the name from a request or
+/// a variable.
 pub fn has_dynamic_target(config: &str) -> bool {
     config.lines().filter_map(target_backend).any(|it| it.contains(['%', '$']))
 }
 
-/// Returns the tool that a comment names as the owner of the configuration.
+/// Returns the configuration management tool that a comment in the file names.
 pub fn managing_tool(config: &str) -> Option<&'static str> {
     let comments = config.lines().filter(|line| line.trim_start().starts_with('#'));
     let comments = comments.collect::<String>().to_lowercase();

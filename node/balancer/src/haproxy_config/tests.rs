@@ -1,4 +1,4 @@
-//! Choice and change of backends that somebody else wrote.
+//! Tests of how baton chooses and extends custom backends.
 
 use super::files::SurroundingFiles;
 use super::*;

@@ -1,4 +1,5 @@
-//! Trial of a new configuration: HAProxy has loaded it, and its checks take no healthy server down.
+//! A *trial* verifies a reload: HAProxy must load the new configuration, and its checks must take
+//! no healthy server down.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,16 +14,18 @@ use baton_api::exit::Exit;
 use baton_api::request::RolloutQuery;
 use baton_api::view::{BalancerServer, BalancerView};
 
-/// Time limit until a new process answers. `systemctl reload` may return before HAProxy has read its files.
+/// Time for a new process to respond. `systemctl reload` may return before HAProxy has read its
+/// files.
 pub const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time limit for the checks, however rarely HAProxy runs them.
 const CHECKS_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Poll interval. HAProxy spreads its first checks over time, so the old file may be back before the last server is down.
+/// HAProxy spreads its first checks over time, so fast polling can restore the old file before the
+/// last server is down.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Backend whose new configuration is tried.
+/// Verification of one backend after a reload.
 pub struct ReloadTrial<'a> {
     pub client: &'a ApiClient,
     pub view: &'a BalancerView,
@@ -32,18 +35,18 @@ pub struct ReloadTrial<'a> {
     pub before: Option<&'a HealthSnapshot>,
 }
 
-/// Result of a trial.
 pub enum ReloadOutcome {
-    /// No new process answers.
+    /// No new process responds.
     NotLoaded,
-    /// A server that got requests, and that is ready, is down. The text names it with HAProxy's reason.
+    /// A server that had traffic and is ready is down. The message names the server and HAProxy's
+    /// reason.
     Harmful(String),
-    /// No such server is down, but there may be warnings.
+    /// No healthy server is down. Contains any warnings.
     Passed(Vec<String>),
 }
 
 impl ReloadTrial<'_> {
-    /// Waits for a process other than `old_pid`, and then for the time of its checks.
+    /// Waits for a process other than `old_pid`, and then watches its checks for `check_duration`.
     pub async fn run(&self, old_pid: Option<u32>, check_duration: Duration) -> ReloadOutcome {
         let (started, mut loaded_at) = (Instant::now(), None);
         let mut warnings = Vec::new();
@@ -112,7 +115,8 @@ impl ReloadTrial<'_> {
         None
     }
 
-    /// Returns whether the service behind a server passes its own probe. If the mesh cannot tell, HAProxy's earlier word counts.
+    /// Returns whether the service behind a server passes its readiness probe. If the mesh cannot
+    /// tell, the service counts as ready, because HAProxy had it up before.
     async fn is_ready(&self, server: &CheckedServer) -> bool {
         let rollout = match self.client.rollout(&self.view.group, &RolloutQuery::default()).await {
             Ok(rollout) => rollout,
@@ -142,7 +146,8 @@ impl ReloadTrial<'_> {
                  succeeds. Open tcp/{port} on {name}, and see that baton runs there"
                 ))
             }
-            // The agent takes an empty slot down itself, so this is a service that should get requests, if the group has a release.
+            // The agent itself takes an empty slot down. So this service should get requests,
+            // provided that the group has a release.
             _ if legacy_text::fails_check(&seen.state) && self.view.has_process.is_some() => {
                 Some(format!("{name} is {}, so HAProxy sends nothing to it", seen.state))
             }

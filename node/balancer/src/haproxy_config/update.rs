@@ -1,4 +1,5 @@
-//! Change of the servers in a running HAProxy by the node beside it, under a [`ManagedUpstream`].
+//! Lets the node change the server list of a running HAProxy, for a backend that it manages (see
+//! [`ManagedUpstream`]).
 
 use std::path::Path;
 
@@ -17,7 +18,7 @@ use crate::state_file::{self, NextPorts, PendingChanges};
 use baton_api::client::ApiClient;
 use baton_api::view::BalancerView;
 
-/// Backend of one group, while the lock is held.
+/// Update of one group's server list. The caller holds the lock on the balancer's files.
 pub struct ServerListUpdate<'a> {
     /// Client for the node on this machine.
     pub client: &'a ApiClient,
@@ -25,20 +26,19 @@ pub struct ServerListUpdate<'a> {
     pub data_dir: &'a Path,
     /// Group whose servers the backend has.
     pub group: &'a GroupName,
-    /// Mandate as it is to be stored.
+    /// Record as it will be stored.
     pub managed: ManagedUpstream,
 }
 
 impl ServerListUpdate<'_> {
-    /// Gives the backend the servers of `next`. HAProxy checks the file first. If a ready server then goes down, the old file returns.
-    ///
-    /// # Errors
-    /// The list is as it was, for this reason.
+    /// Changes the backend's servers to `next`. HAProxy validates the file first. If a ready server
+    /// then goes down, the old file is restored. After an error, the list is unchanged.
     pub(crate) async fn update_haproxy(&mut self, next: &ServerList) -> Result<(), String> {
         let haproxy = HaProxyInstallation::for_file(&self.managed.file).map_err(|it| it.message)?;
         let before = haproxy.read().map_err(|it| it.message)?;
         let view = self.client.balancer(self.group).await.map_err(|it| it.message)?;
-        // The reload would put a person's unfinished edit into use, and the way back would have it, too.
+        // The reload would activate an admin's unfinished edit, and the text saved for an undo
+        // would contain it too.
         if let Some(file) = haproxy.changed_after(config_loaded_by(&view.socket).await?) {
             return Err(format!("{} has an edit that HAProxy has not loaded", file.display()));
         }
@@ -124,10 +124,8 @@ impl ServerListUpdate<'_> {
         server_list::update_text(&edit, text, &backends, [list, next])
     }
 
-    /// Takes back a change whose trial has failed, or was cut short by the end of a daemon. A person's later edit stays.
-    ///
-    /// # Errors
-    /// HAProxy does not get the old file.
+    /// Reverts a change whose trial failed, or was interrupted when the daemon stopped. If an admin
+    /// has edited the file since, it is left alone.
     pub fn undo(&mut self) -> Result<(), String> {
         let Some([before, after]) = self.managed.untried.clone() else { return Ok(()) };
         let haproxy = HaProxyInstallation::for_file(&self.managed.file).map_err(|it| it.message)?;
@@ -138,14 +136,14 @@ impl ServerListUpdate<'_> {
         self.finish_trial()
     }
 
-    /// Stores the mandate.
     pub fn store(&self) -> Result<(), String> {
         let stored = self.managed.store(self.data_dir, self.group);
         stored.map_err(|error| format!("{}: {error}", self.data_dir.display()))
     }
 }
 
-/// Returns the ports that change, and those of the slots that are added to a server with two.
+/// Returns the ports that change, and the ports of the slots that are added to a server with two
+/// slots.
 fn new_ports(list: &ServerList, next: &ServerList) -> NextPorts {
     let slots = next.iter().flat_map(|(name, entry)| {
         entry.ports.balanced_slots().map(move |slot| (name, entry, slot))

@@ -1,5 +1,5 @@
-//! Counts of requests, from the log that nginx writes for baton. It is a file and no socket, because nginx would fill its error log
-//! while the daemon is stopped.
+//! Counts each server's requests from the access log that nginx writes for baton. The log is a
+//! file: with a socket, nginx would fill its error log while the daemon is stopped.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,23 +14,22 @@ use rustix::fs::{Mode, OFlags};
 
 use super::site_template::OTHER_RELEASE_PREFIX;
 
-/// Size from which the file is emptied. Lines that arrive in that instant are not counted.
+/// Size at which the file is truncated. Lines that arrive in that instant are not counted.
 const BYTES_MAX: u64 = 1024 * 1024;
 
-/// Bytes that one look reads: about 100,000 requests.
+/// Bytes that one poll reads: about 100,000 requests.
 pub(super) const READ_BYTES_MAX: u64 = 8 * BYTES_MAX;
 
-/// Seconds after which a client that leaves has waited in vain. Browsers cancel many requests sooner.
+/// An aborted request counts as hung if the client waited at least this long. Browsers cancel many
+/// requests sooner.
 const HUNG_THRESHOLD_SECONDS: f64 = 1.0;
 
-/// Requests of one server that have ended.
 #[derive(Debug, Default)]
 pub(super) struct FinishedRequests {
     pub(super) count: RequestCount,
     pub(super) routes: BTreeMap<(String, RequestOutcome), u32>,
 }
 
-/// Reader of one log.
 #[derive(Debug, Default)]
 pub(super) struct AccessLogReader {
     /// Inode of the file, and the bytes of it that have been counted.
@@ -38,7 +37,7 @@ pub(super) struct AccessLogReader {
 }
 
 impl AccessLogReader {
-    /// Returns the requests that have ended since the last call. The first call finds none.
+    /// Returns the requests that have finished since the last call. The first call finds none.
     pub(super) fn read(
         &mut self,
         path: &Path,
@@ -79,8 +78,9 @@ pub(super) fn split_list(list: &str) -> impl Iterator<Item = &str> {
     list.split(' ').filter(|it| *it != ":").map(|it| it.trim_end_matches(','))
 }
 
-/// Counts lines such as `10.0.0.1:80, 10.0.0.2:80|502, 200 |-, 0.1|0.1, 0.2|200|shop|GET /`. Each attempt counts for its server. One that
-/// the client has given up has no status. The log has the requests of all upstreams, and those may share their servers.
+/// Counts lines such as `10.0.0.1:80, 10.0.0.2:80|502, 200 |-, 0.1|0.1, 0.2|200|shop|GET /`. Each
+/// attempt counts for its server. An attempt that the client aborted has no status. The log has the
+/// requests of all upstreams, which may share servers.
 pub(super) fn count_lines(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, FinishedRequests> {
     let mut counts = BTreeMap::<_, FinishedRequests>::new();
     for line in lines.lines() {
@@ -93,10 +93,12 @@ pub(super) fn count_lines(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, F
                 length.parse().is_ok_and(|seconds: f64| seconds >= HUNG_THRESHOLD_SECONDS)
             })
         };
-        // A colon separates the upstreams of a request that nginx has redirected. It names only that of the last location.
+        // After an internal redirect, a colon separates the attempts of the different upstreams.
+        // `last` names only the upstream of the last location.
         let is_other_release =
             last.starts_with(OTHER_RELEASE_PREFIX) && last.ends_with(&format!("-of-{upstream}"));
-        // Only a file that the other release has excuses the 404. One that both lack counts once, for the first server.
+        // A 404 is not counted if the other release has the file. A file that both releases lack
+        // counts once, for the first server.
         let is_found =
             is_other_release && client_status.parse().is_ok_and(|status: u16| status < 400);
         let excused = if is_found { split_list(addresses).count().saturating_sub(1) } else { 0 };

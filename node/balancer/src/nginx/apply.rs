@@ -1,4 +1,5 @@
-//! `baton lb nginx`: writes the files of a group, and gives them to the node beside nginx.
+//! `baton lb nginx`: writes a group's nginx files, and hands them over to the local node, which
+//! then keeps them up to date.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -34,19 +35,17 @@ use baton_files::access::FileAccess;
 use baton_host::config::{self, BalancerKind};
 use baton_host::nginx::custom_directives::CustomDirectives;
 
-/// Wishes of a person.
+/// Options of `baton lb nginx`.
 pub struct NginxRequest {
-    /// Group whose servers nginx is to have.
     pub group: GroupName,
-    /// Upstream that is to be taken over.
+    /// Existing upstream to take over.
     pub upstream: Option<String>,
     /// Whether the users of a canary get no cookie.
     pub no_cookie: bool,
-    /// Whether a person's sites get the includes that they lack.
+    /// Whether to add missing includes to the admin's own sites.
     pub edits_sites: bool,
 }
 
-/// Change that has not been made yet.
 struct PlannedChange {
     binary: NginxBinary,
     texts: ConfigFiles,
@@ -54,7 +53,7 @@ struct PlannedChange {
     managed: ManagedUpstream,
     /// Files that differ, with their old and new texts.
     files: Vec<(PathBuf, String, String)>,
-    /// Texts to write, in their order.
+    /// Files to write, in order.
     steps: Vec<(PathBuf, String)>,
     warnings: Vec<String>,
 }
@@ -73,7 +72,7 @@ pub async fn diff(context: &ClientContext, request: &NginxRequest) -> Result<Str
     })
 }
 
-/// Writes the files, lets nginx load them, and lets the node steer nginx.
+/// Writes the files, reloads nginx, and makes the node control nginx.
 pub async fn apply(
     context: &ClientContext,
     request: &NginxRequest,
@@ -144,7 +143,7 @@ pub async fn apply(
         let is_first_step = first_step.as_ref() == Some(&config_warning);
         let BalancerConfigWarning { effect, problem, fix } = config_warning;
         match effect {
-            // A first step is no warning.
+            // The hint to add the include is a next step, and not a warning.
             ConfigImpact::Unused if view.is_http2 => {
                 message +=
                     &format!("\nFor gRPC, write in a location of your site:  grpc_pass {backend};")
@@ -162,7 +161,8 @@ pub async fn apply(
     Ok(BalancerApplyReport { backend, changed, used: layout.is_used, warnings, message })
 }
 
-/// Writes baton's files anew if nginx refuses its configuration, and accepts it then. Returns whether that was so.
+/// Regenerates baton's files if nginx rejects its configuration. Returns whether that was
+/// necessary, and fails if it does not help.
 async fn regenerate_if_rejected(
     context: &ClientContext,
     name: &GroupName,
@@ -311,7 +311,8 @@ fn overlay(mut texts: ConfigFiles, changes: ConfigFiles) -> ConfigFiles {
     texts
 }
 
-/// Gives each server the address at which this machine reaches it. The one in a person's upstream stays if it works.
+/// Gives each server an address that this machine can reach. The address in the admin's upstream is
+/// kept if it works.
 async fn choose_addresses(
     view: &mut BalancerView,
     nodes: &[NodeView],
@@ -334,7 +335,7 @@ async fn choose_addresses(
     addresses.into_iter().for_each(|(name, at)| states.insert_at(name, at));
 }
 
-/// Refuses a group with a server that nginx could not reach, or that could not be drained.
+/// Rejects a group with a server that nginx could not reach, or that could not be drained.
 fn check_list(view: &BalancerView, list: &ServerList) -> Result<(), String> {
     let group = &view.group;
     if list.is_empty() {

@@ -1,4 +1,5 @@
-//! Blocks in which nginx handles requests, and what they inherit.
+//! Walks the nginx blocks that handle requests (`server`, `location`, `if`, `limit_except`), and
+//! resolves the directives that they inherit.
 
 use regex_lite::RegexBuilder;
 
@@ -8,17 +9,17 @@ use super::syntax::Directive;
 const PASS_DIRECTIVES: [&str; 5] =
     ["proxy_pass", "grpc_pass", "uwsgi_pass", "fastcgi_pass", "scgi_pass"];
 
-/// A block with those around it, from `http` inwards.
+/// A block with its enclosing blocks, from `http` inwards.
 #[derive(Clone)]
 pub(super) struct Block<'a> {
     ancestors: Vec<&'a Directive<'a>>,
     pub(super) directive: &'a Directive<'a>,
 }
 
-/// Directive that sends requests on, in its parts.
+/// Parsed `proxy_pass` or similar directive.
 pub(super) struct PassDirective<'a> {
     pub(super) directive: &'a Directive<'a>,
-    /// Beginning such as `http://`, if there is one.
+    /// Prefix such as `http://`; empty if there is none.
     pub(super) scheme: &'a str,
     /// Upstream, or host and port.
     pub(super) target: &'a str,
@@ -48,22 +49,23 @@ impl<'a> Block<'a> {
         inner.flat_map(|block| [block.clone()].into_iter().chain(block.descendants())).collect()
     }
 
-    /// Returns this block and those around it, from the inside.
+    /// Returns this block and its enclosing blocks, innermost first.
     pub(super) fn self_and_ancestors(&self) -> impl Iterator<Item = &'a Directive<'a>> {
         [self.directive].into_iter().chain(self.ancestors.iter().rev().copied())
     }
 
-    /// Returns the block `server`.
+    /// Returns the enclosing `server` block.
     pub(super) fn site(&self) -> &'a Directive<'a> {
         self.ancestors.get(1).copied().unwrap_or(self.directive)
     }
 
-    /// Returns the location of an `if`; for other blocks, the block itself.
+    /// Returns the nearest enclosing `location`, or the block itself if there is none.
     pub(super) fn location(&self) -> &'a Directive<'a> {
         self.self_and_ancestors().find(|it| it.word(0) == "location").unwrap_or(self.directive)
     }
 
-    /// Returns the directives of a name that hold here, among those that `filter` accepts. A block that has one inherits none.
+    /// Returns the directives called `name` that apply here, among those that `filter` accepts. A
+    /// block that has such a directive inherits none.
     pub(super) fn effective(
         &self,
         name: &'static str,
@@ -88,7 +90,8 @@ impl<'a> Block<'a> {
         Some(PassDirective { directive, scheme, target, rest })
     }
 
-    /// Returns the blocks of this site in which a request can end that `error_page` or `X-Accel-Redirect` sends to `uri`.
+    /// Returns the blocks of this site that can handle an internal redirect to `uri`, as by
+    /// `error_page` or `X-Accel-Redirect`.
     pub(super) fn redirect_targets(&self, uri: &str) -> Vec<Self> {
         let site = Self {
             ancestors: self.ancestors.iter().copied().take(1).collect(),
@@ -130,7 +133,8 @@ impl<'a> Block<'a> {
 }
 
 impl PassDirective<'_> {
-    /// Whether it leads to an upstream. A variable may do so if `is_named` says that the upstream is the value of one.
+    /// Returns whether the directive leads to `upstream`. If `is_named` says that some variable
+    /// holds the upstream's name, any variable target counts.
     pub(super) fn leads_to(&self, upstream: &str, is_named: bool) -> bool {
         self.target.eq_ignore_ascii_case(upstream) || (is_named && self.target.starts_with('$'))
     }

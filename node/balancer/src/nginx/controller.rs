@@ -1,4 +1,5 @@
-//! Loop of the node beside nginx. A reading says only what nginx has loaded, and never what the node wishes.
+//! The node's nginx loop: it probes the servers, rewrites the upstream files, and reloads nginx
+//! when they change. Its reports describe only what nginx has loaded, never the desired state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,10 +22,11 @@ use crate::haproxy_config::update::ServerListUpdate;
 use crate::{BalancerObservation, LocalBalancer};
 use baton_host::shutdown;
 
-/// Pause after a test or a reload has failed.
+/// Delay after a failed configuration test or reload.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// Least pause between two counts of the connections, also in multiples of a count's own time. A busy machine has many.
+/// Minimum interval between two counts of the connections: absolute, and as a multiple of the time
+/// that a count takes. A busy machine has many connections.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 const COUNT_PAUSE_FACTOR: u32 = 200;
 
@@ -32,38 +34,39 @@ const COUNT_PAUSE_FACTOR: u32 = 200;
 pub struct NginxController {
     data_dir: PathBuf,
     groups: Vec<NginxGroup>,
-    /// Program, and the file that names its master process.
+    /// The nginx binary, and the pid file of its master process.
     nginx: Option<(NginxBinary, PathBuf)>,
-    /// Files and directories of the configuration, as they were when nginx last accepted it.
+    /// Modification times of the configuration's files and directories when nginx last accepted it.
     tested_mtimes: BTreeMap<PathBuf, Option<SystemTime>>,
-    /// Whether the files are ahead of nginx. An earlier daemon may have ended before its reload.
+    /// Whether the files are newer than what nginx has loaded. Initially true, because the previous
+    /// daemon may have stopped before its reload.
     needs_reload: bool,
-    /// Workers that are known to have the present files.
+    /// Workers that are known to have loaded the current files.
     current_workers: BTreeSet<u32>,
     /// Servers to which each worker sends.
     targets: BTreeMap<u32, BTreeSet<SocketAddr>>,
     failure: Option<(Instant, String)>,
-    /// Whether the machine is known to shut down.
+    /// Whether the machine is known to be shutting down.
     is_shutting_down: bool,
-    /// Time from which the connections are counted again.
     next_count_at: Instant,
 }
 
-/// Lets nginx test its configuration. If that fails, baton's own files may be the cause: they are written anew if that helps.
-/// The caller has no lock.
+/// Lets nginx test its configuration. If the test fails and baton's files may be the cause,
+/// regenerates them, provided that this helps. The caller must not hold the lock.
 pub(super) fn test_or_regenerate(
     binary: &NginxBinary,
     groups: &[NginxGroup],
     data_dir: &Path,
 ) -> Result<ConfigFiles, String> {
     binary.test().or_else(|why| {
-        // nginx names the file of a mistake, except for a variable that nothing defines, and for buffers that do not fit each other.
+        // nginx names the file that has an error, except for an undefined variable and for
+        // inconsistent buffer sizes.
         if !why.contains("baton") && !why.ends_with(" variable") && !why.contains("\"proxy_") {
             return Err(why);
         }
         let _lock = managed_upstream::lock(data_dir).map_err(|error| error.to_string())?;
         let fallback = Vec::from_iter(groups.iter().flat_map(|it| it.fallback_files(binary)));
-        // A person's own mistake is the one to tell, also if one of baton's came before it.
+        // If the admin's files have an error too, report that one, even if nginx hit baton's first.
         let texts = binary.apply(&fallback, |_| Ok(()))?;
         tracing::warn!(
             why,
@@ -74,7 +77,7 @@ pub(super) fn test_or_regenerate(
 }
 
 impl NginxController {
-    /// Takes up the servers that the files of these groups have.
+    /// Starts with the servers that are in these groups' files.
     pub fn new(data_dir: &Path, groups: &BTreeSet<GroupName>) -> Self {
         Self {
             data_dir: data_dir.to_owned(),
@@ -98,7 +101,7 @@ impl NginxController {
         Some(counts)
     }
 
-    /// Brings nginx to the wanted servers, and returns the connections of its old workers.
+    /// Makes nginx load the desired servers, and returns the connections of its old workers.
     async fn reconcile(&mut self) -> Result<BTreeMap<u32, WorkerConnections>, String> {
         let (binary, pid_file) = match &mut self.nginx {
             Some(nginx) => nginx,
@@ -115,11 +118,13 @@ impl NginxController {
         if is_reloaded {
             self.groups.iter_mut().for_each(NginxGroup::on_external_reload);
         }
-        // A person's mistake must hold up the next permit, and not only the next drain.
+        // Test after each edit: an admin's mistake must block the next permit, and not only the
+        // next drain.
         if is_reloaded
             || self.tested_mtimes.iter().any(|(path, changed)| *changed != modified_at(path))
         {
-            // After a renewal, the person's reload has failed, and a group must not write the refused files again.
+            // If the files had to be regenerated, the admin's reload has failed, and no group may
+            // write the rejected files again.
             let tested = binary.test();
             let is_rejected = tested.is_err();
             let texts =
@@ -217,7 +222,8 @@ impl LocalBalancer for NginxController {
         self.groups.iter().map(observation).collect()
     }
 
-    /// The next look writes the list. A new server gets users only after a check, so the change cannot harm the others.
+    /// Only stores the list; the next poll writes it. A new server gets traffic only after a check,
+    /// so the change cannot harm the others.
     async fn update_servers(
         backend: &mut ServerListUpdate<'_>,
         next: &ServerList,

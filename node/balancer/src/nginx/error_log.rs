@@ -1,5 +1,5 @@
-//! Lines of nginx's error logs that concern a group. baton reads the logs that nginx has, because an `error_log` of its own would
-//! turn off the inherited ones.
+//! Reads the lines of nginx's error logs that concern a group. baton uses the existing logs,
+//! because adding its own `error_log` would disable the inherited ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -17,15 +17,16 @@ use super::files::GroupPaths;
 use super::layout::{self, GroupLayout};
 use super::syntax;
 
-/// Bytes at the end of a log that one look reads.
+/// Bytes at the end of a log that one poll reads.
 const READ_BYTES_MAX: u64 = 256 * 1024;
 
-/// Age at which the configuration is read again: if there are new lines, and in any case.
+/// Age at which the configuration is read again: the first if there are new log lines, the second
+/// in any case.
 const ACTIVE_CONFIG_TTL: Duration = Duration::from_secs(30);
 const IDLE_CONFIG_TTL: Duration = Duration::from_secs(600);
 
-/// Words of nginx for a lack or a defect of its own machine. Any client can cause other lines of the same levels. A full disk is
-/// left to the check of the disks.
+/// Messages that mean that nginx's own machine is faulty or out of resources. Any client can cause
+/// other lines of the same levels. A full disk is left to the disk check.
 const FAULT_MESSAGES: [&str; 6] = [
     "worker_connections are not enough",
     "exited on signal",
@@ -35,25 +36,23 @@ const FAULT_MESSAGES: [&str; 6] = [
     "failed (99: ",
 ];
 
-/// Line of an error log.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ErrorLine {
-    /// Text from the level on.
+    /// The line, starting at its level.
     pub text: String,
-    /// Message without the request, if nginx itself fails.
+    /// If nginx itself is at fault, the message without the request details.
     pub fault: Option<String>,
 }
 
-/// Sites of one group.
+/// Identifies the log lines of one group's sites.
 #[derive(Debug, Default)]
 struct SiteFilter {
-    /// First name of each, by which nginx calls it.
+    /// First `server_name` of each site, which is the one that nginx logs.
     names: BTreeSet<String>,
     /// Name of the upstream, and addresses of its servers.
     targets: BTreeSet<String>,
 }
 
-/// Reader of the error logs.
 #[derive(Debug)]
 pub struct ErrorLogReader {
     groups: BTreeMap<GroupName, SiteFilter>,
@@ -63,7 +62,6 @@ pub struct ErrorLogReader {
 }
 
 impl ErrorLogReader {
-    /// Returns a reader for these groups.
     pub fn new(groups: &BTreeSet<GroupName>) -> Self {
         let groups =
             groups.iter().map(|group| (group.clone(), SiteFilter::default())).collect_map();
@@ -86,7 +84,8 @@ impl ErrorLogReader {
         self.groups.iter().map(|(group, sites)| (group.clone(), lines_for(sites))).collect()
     }
 
-    /// Reads the configuration, unless that was done `max_age` this time. One that nginx refuses is not in force.
+    /// Reads the configuration, unless the last read is younger than `max_age`. A configuration
+    /// that nginx rejects is ignored, because it is not in use.
     fn refresh_config(&mut self, max_age: Duration) {
         if self.config_read_at.is_some_and(|at| at.elapsed() < max_age) {
             return;
@@ -137,7 +136,7 @@ impl ErrorLogReader {
 }
 
 impl SiteFilter {
-    /// Returns an error of these sites, or a fault of all of nginx.
+    /// Parses a line, if it is an error of these sites or a fault of nginx as a whole.
     fn select(&self, line: &str) -> Option<ErrorLine> {
         let text = line.get(line.find('[')?..)?;
         let (level, rest) = text.split_once(' ')?;
@@ -149,7 +148,7 @@ impl SiteFilter {
         let (message, request) = message.split_once(", client: ").unwrap_or((message, ""));
         let is_fault = match level {
             "[error]" => message.starts_with("upstream sent too big header"),
-            // A path in quotes may be a client's.
+            // A quoted path may come from a client, so only the text after it counts.
             "[crit]" | "[alert]" | "[emerg]" => message.rsplit('"').next().is_some_and(|end| {
                 FAULT_MESSAGES.iter().any(|fault| end.contains(fault))
                     || (message.starts_with("open() ") && end.contains("failed (13: "))

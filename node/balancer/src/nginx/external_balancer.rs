@@ -1,4 +1,5 @@
-//! Texts for an nginx that serves only its own server, behind an outer balancer.
+//! nginx configuration for `--behind`: nginx serves only the local server, and an external balancer
+//! (such as a cloud provider's) distributes the requests.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -8,19 +9,21 @@ use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH};
 
 use super::files::generated_upstream_name;
 
-/// Values of headers that differ from those of a first balancer, with `@` for the beginning of the group's variables. nginx has
-/// put the client's address in place of that of the outer balancer by then.
+/// Header values that differ when nginx is behind an external balancer. `@` stands for the prefix
+/// of the group's variables. By this point, nginx has replaced the external balancer's address with
+/// the client's.
 pub(super) const HEADERS: [(&str, &str); 2] =
     [("X-Forwarded-Proto", "$@_scheme"), ("X-Forwarded-For", "$remote_addr")];
 
-/// Headers that some frameworks prefer to these, and that an outer balancer may pass on from the client.
+/// Headers that some frameworks prefer to [`HEADERS`], and that an external balancer may pass on
+/// from the client.
 pub(super) const DROPPED_HEADERS: [&str; 4] =
     ["Forwarded", "X-Forwarded-Ssl", "X-Forwarded-Scheme", "X-Forwarded-Port"];
 
-/// Location that passes a health check to the service. No user gets there.
+/// Named location that passes a health check on to the service. Users cannot reach it.
 pub(super) const SERVICE_CHECK_LOCATION: &str = "@baton-service";
 
-/// Returns the lines for the block `http`. `prefix` is the beginning of the group's variables.
+/// Returns the lines for the `http` block. `prefix` is the prefix of the group's variables.
 pub(super) fn http_lines(prefix: &str, external: &ExternalBalancer) -> String {
     let networks = String::from_iter(external.networks.iter().map(|it| format!("{it} 1; ")));
     format!(
@@ -29,19 +32,19 @@ pub(super) fn http_lines(prefix: &str, external: &ExternalBalancer) -> String {
     )
 }
 
-/// Source of the answers to the health path.
+/// Determines how nginx responds to the external balancer's health checks.
 #[derive(Clone, Copy, Default)]
 pub(super) struct HealthSource {
-    /// Address of the node's own health path.
+    /// Address at which the node responds to health checks.
     pub(super) agent: Option<SocketAddr>,
-    /// Whether the server is drained, and so is to stay out also while no daemon runs.
+    /// Whether the server is drained, and must fail the check even while no daemon runs.
     pub(super) is_drained: bool,
 }
 
-/// Returns the lines of the site, apart from its `listen` and its main location.
+/// Returns the lines of the site, except its `listen` and its main location.
 ///
-/// The node's `agent` answers the health path. While no daemon runs, any answer of the service but a 5xx will do, because requests must not
-/// depend on the daemon.
+/// The node's `agent` responds to health checks. While no daemon runs, the service is checked
+/// instead, and any response but a 5xx passes. Serving requests must not depend on the daemon.
 pub(super) fn site_lines(
     group: &GroupName,
     external: &ExternalBalancer,

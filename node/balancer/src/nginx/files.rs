@@ -1,4 +1,4 @@
-//! Files that baton writes for one group. Reads and writes none of them.
+//! Paths and contents of the nginx files that baton generates for one group. It does no I/O.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -20,16 +20,19 @@ use baton_host::nginx::custom_directives::CustomDirectives;
 pub(super) use baton_host::nginx::{MANAGED_HEADER, is_managed};
 use baton_host::site::SiteEdition;
 
-/// Fields of baton's log, with `@` for the beginning of the group's variables. The path has no query. A request that its client has given up has the status 499. Version 0.4 reads up to the second `|`,
-/// and 0.5 skips the fourth field, which also tells whether the answer sets a cookie, and who has answered a visit.
+/// Fields of baton's access log. `@` stands for the prefix of the group's variables. The path has
+/// no query, and a request that the client aborted has the status 499.
+///
+/// The fourth field also shows whether the response sets a cookie, and which server responded to a
+/// visit. baton 0.4 reads up to the second `|`, and 0.5 skips the fourth field.
 const LOG_FORMAT: &str = "$@_to|$upstream_status |$upstream_header_time|$upstream_response_time;$@_sets;$@_visited|$status|$proxy_host|$request_method $@_path";
 
-/// Header that the include for a whole location sets.
+/// Header that baton's location include sets.
 pub(super) struct ProxyHeader {
     pub(super) name: &'static str,
-    /// Value, with `@` for the beginning of the group's variables.
+    /// `@` stands for the prefix of the group's variables.
     value: &'static str,
-    /// Values that mean the same to a service. The first one is what baton advises.
+    /// Values that mean the same to a service. baton recommends the first one.
     pub(super) equivalents: &'static [&'static str],
 }
 
@@ -55,21 +58,21 @@ pub(super) const HEADERS: [ProxyHeader; 7] = [
 
 /// Paths of a group's files.
 pub(super) struct GroupPaths {
-    /// File for the block `http`. Its name sorts before the sites, which need its format of the log.
+    /// File for the `http` block. Its name sorts before the sites, which need its `log_format`.
     pub(super) http: PathBuf,
     /// File that an upstream includes.
     pub(super) servers: PathBuf,
-    /// File with all lines of a location.
+    /// The location include: everything that a location needs to proxy to the group.
     pub(super) location: PathBuf,
-    /// File with the same for the location of baton's own site.
+    /// Counterpart of `location` for the site that baton generates.
     pub(super) proxy: PathBuf,
-    /// File with baton's log alone, which a block includes beside its own.
+    /// File with only baton's `access_log`, for a block that has its own log.
     pub(super) log_include: PathBuf,
-    /// File with the cookie for canaries alone.
+    /// File with only the cookie for canaries.
     pub(super) cookie: PathBuf,
     /// File that closes a location during a maintenance, and is empty otherwise.
     pub(super) maintenance: PathBuf,
-    /// File with the locations for the challenges of an authority.
+    /// File with the locations for ACME challenges.
     pub(super) challenge: PathBuf,
     /// Log with the server and the status of each request.
     pub(super) log: PathBuf,
@@ -90,7 +93,8 @@ impl GroupPaths {
         }
     }
 
-    /// Returns whether a maintenance closes a block. No location inherits a `return` from another one.
+    /// Returns whether a maintenance closes a block. A location does not inherit `return` from
+    /// another location.
     pub(super) fn closes_in_maintenance(&self, block: &super::blocks::Block<'_>) -> bool {
         let location = block.location();
         let includes = [&self.location, &self.proxy, &self.maintenance]
@@ -110,13 +114,15 @@ impl GroupPaths {
         first.is_some_and(is_closing) || block.site().includes(&self.maintenance)
     }
 
-    /// Returns whether a block includes a file that leads to the group, and that can have logs and the cookie.
+    /// Returns whether a block includes `location` or `proxy`. These files lead to the group, and
+    /// can contain logs and the cookie.
     pub(super) fn is_included_by(&self, block: &Directive<'_>) -> bool {
         block.includes(&self.location) || block.includes(&self.proxy)
     }
 }
 
-/// Returns the files of a group, each before those that it needs, and its log.
+/// Returns a group's configuration files and its log. Each file comes before those that it depends
+/// on.
 pub fn group_files(group: &GroupName) -> (Vec<PathBuf>, PathBuf) {
     let GroupPaths {
         http,
@@ -132,30 +138,28 @@ pub fn group_files(group: &GroupName) -> (Vec<PathBuf>, PathBuf) {
     (vec![http, location, proxy, servers, count, cookie, maintenance, challenge], log)
 }
 
-/// Address of each server, and its weight if it gets users.
+/// Address of each server, and its weight if it gets traffic.
 pub(super) type UpstreamServers = BTreeMap<ServerName, (SocketAddr, Option<Weight>)>;
 
-/// Order and weights that the servers had in an upstream with a hash, when baton took it over.
+/// Order and weights that the servers had in a hash-balanced upstream when baton took it over.
 pub(crate) type HashWeights = Vec<(NodeName, u32)>;
 
-/// Returns the address of the health path of the first server in a list.
+/// Returns the agent address of the first server in a list that has one.
 pub(super) fn first_agent_address(
     list: &baton_rollout::agent::server_list::ServerList,
 ) -> Option<SocketAddr> {
     list.values().find_map(|entry| Some(SocketAddr::new(entry.ip?, entry.ports.agent_check?)))
 }
 
-/// Returns the beginning of a group's variables.
 pub(super) fn variable_prefix(group: &GroupName) -> String {
     format!("baton_{}", group.as_str().replace(|c: char| !c.is_ascii_alphanumeric(), "_"))
 }
 
-/// Returns the name of the upstream that baton writes itself.
 pub(super) fn generated_upstream_name(group: &GroupName) -> String {
     format!("baton-{group}")
 }
 
-/// Returns the servers in a text of [`GroupFiles::render_servers`].
+/// Parses the output of [`GroupFiles::render_servers`].
 pub(super) fn parse_servers(text: &str) -> UpstreamServers {
     let server = |line: &str| {
         let (words, name) =
@@ -169,7 +173,7 @@ pub(super) fn parse_servers(text: &str) -> UpstreamServers {
     text.lines().filter_map(server).collect_map()
 }
 
-/// Facts that decide the texts.
+/// Inputs for rendering a group's files.
 pub(super) struct GroupFiles<'a> {
     pub(super) group: &'a GroupName,
     pub(super) upstream: &'a str,
@@ -177,13 +181,12 @@ pub(super) struct GroupFiles<'a> {
     pub(super) shares: &'a [(NodeName, u32)],
     /// Whether a cookie may keep each user on one version.
     pub(super) has_cookie: bool,
-    /// Whether the group is in maintenance.
     pub(super) in_maintenance: bool,
     pub(super) layout: &'a GroupLayout,
     pub(super) servers: &'a UpstreamServers,
     pub(super) site: Option<&'a ManagedSite>,
     pub(super) health: external_balancer::HealthSource,
-    /// Lines of a person for that site.
+    /// The admin's config snippets for `site`.
     pub(super) custom: &'a CustomDirectives,
     pub(super) sources: &'a FileSources,
 }
@@ -210,7 +213,8 @@ impl GroupFiles<'_> {
         all
     }
 
-    /// Returns the files in an order of writing in which each step is a valid configuration. `current` is the old text for `http`.
+    /// Returns the files in a write order that keeps the configuration valid after each step.
+    /// `current` is the old text of the `http` file.
     pub(super) fn write_steps(&self, current: &str) -> Vec<(PathBuf, String)> {
         let changes = !current.is_empty() && current != self.render_http();
         let GroupPaths { location, proxy, .. } = GroupPaths::for_group(self.group);
@@ -219,7 +223,7 @@ impl GroupFiles<'_> {
         without_logs.filter(|_| changes).chain(self.render_all()).collect()
     }
 
-    /// Returns the facts for the texts of a site in its present form.
+    /// Returns the site's template; `None` unless the site has the current edition.
     fn template(&self) -> Option<SiteTemplate<'_>> {
         let site = self.site.filter(|site| site.edition == SiteEdition::Second)?;
         Some(
@@ -244,15 +248,18 @@ impl GroupFiles<'_> {
         variable_prefix(self.group)
     }
 
-    /// Whether there is a canary, whose users are to stay with it.
+    /// Returns whether there is a canary, and a cookie can keep its users on it.
     fn is_sticky(&self) -> bool {
         let has_canary =
             self.servers.values().any(|(_, weight)| weight.is_some_and(|it| it < Weight::FULL));
         has_canary && self.has_cookie && self.layout.method.is_none() && !self.layout.rejects_cookie
     }
 
-    /// nginx's own count of failures is off: one request that fails on each server in turn would take all out for 10 s.
-    /// A consistent hash moves users only towards a canary whose weight grows.
+    /// Renders the server list.
+    ///
+    /// nginx's own failure counting is off, because one request that fails on each server would
+    /// take all of them out for 10 s. The hash is consistent, so that users only move towards a
+    /// canary whose weight grows.
     pub(super) fn render_servers(&self) -> String {
         let mut text = MANAGED_HEADER.to_owned();
         if self.is_sticky() {
@@ -274,8 +281,9 @@ impl GroupFiles<'_> {
             let (start, weight) = match weight {
                 Some(weight) => ("", format!("weight={}", share.unwrap_or(weight.0.into()))),
                 None if !self.layout.has_hash() => ("", "down".to_owned()),
-                // A hash also goes by the servers that are down. So each keeps its weight, and an idle slot has none. The quotes hide
-                // that weight from `parse_servers`.
+                // A hash also depends on the servers that are down. So each one keeps its weight,
+                // and an idle slot is commented out. The quotes hide that weight from
+                // `parse_servers`.
                 None if self.is_idle(name) => ("# ", "down".to_owned()),
                 None => ("", format!("down \"weight={}\"", share.unwrap_or(Weight::FULL.0.into()))),
             };
@@ -284,7 +292,7 @@ impl GroupFiles<'_> {
         text
     }
 
-    /// Whether the other slot of a server stands for it.
+    /// Returns whether the server's other slot represents it in the upstream.
     fn is_idle(&self, name: &ServerName) -> bool {
         let other = self.servers.get(&name.slot.other().with_name(&name.name));
         other.is_some_and(|(_, weight)| weight.is_some() || name.slot == Slot::Second)
@@ -295,7 +303,8 @@ impl GroupFiles<'_> {
         format!("access_log {} {} if=$upstream_addr;\n", log.display(), self.prefix())
     }
 
-    /// `userid` sets the cookie, because an `add_header` would turn off the headers that the site adds.
+    /// Uses `userid` to set the cookie, because an `add_header` would disable the headers that the
+    /// site adds.
     fn cookie(&self) -> String {
         match self.is_sticky() {
             true => format!("userid on;\nuserid_name baton-{};\nuserid_path /;\n", self.group),
@@ -303,11 +312,15 @@ impl GroupFiles<'_> {
         }
     }
 
-    /// A POST fails if its server closes the idle connection just then, and gunicorn does so after 2 s. So nginx closes it first.
+    /// Renders the file for the `http` block.
+    ///
+    /// A POST fails if its server closes the idle connection at that moment, which gunicorn does
+    /// after 2 s. So `keepalive_timeout` makes nginx close it first.
     fn render_http(&self) -> String {
         let (name, generated) = (self.prefix(), generated_upstream_name(self.group));
         let (fields, template) = (LOG_FORMAT.replace('@', &name), self.template());
-        // After an upgrade to HTTP/2, a client could send any request past the lines of the site.
+        // Exclude h2c: after an upgrade to HTTP/2, a client could send any request past the site's
+        // rules.
         let protocols = if template.is_some() { "'~*^(?!.*h2c).'" } else { "~*^websocket$" };
         let mut text = format!(
             "{MANAGED_HEADER}log_format {name} '{fields}';\n\

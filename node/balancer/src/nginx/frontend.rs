@@ -1,4 +1,5 @@
-//! Sites of nginx that lead to a group by HTTP.
+//! Finds the nginx site through which users reach a group by HTTP, and the headers that this site
+//! adds.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +15,11 @@ use super::layout::GroupLayout;
 use super::syntax;
 use crate::site_frontend::{self, FrontendLookup, SiteFrontend, VisitTracking};
 
-/// Headers of a site that a visit repeats, and the bytes of each name.
+/// Limits on the number of a site's headers that a visit copies, and on the length of each name.
 const HEADERS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 64;
 
-/// Looks for the entrance to a group in the files that nginx would load. Blocks.
+/// Searches the files that nginx would load for the frontend of a group. Blocks.
 pub(crate) fn find(group: &GroupName) -> FrontendLookup {
     let Ok(binary) = NginxBinary::find() else { return FrontendLookup::Unknown };
     let Ok(texts) = binary.test() else { return FrontendLookup::Unknown };
@@ -39,7 +40,7 @@ pub(crate) fn find(group: &GroupName) -> FrontendLookup {
     }
 }
 
-/// Returns the entrance that most users take, among those to these blocks.
+/// Returns the frontend that most users are likely to use, among those that lead to these blocks.
 pub(super) fn preferred_frontend(blocks: &[Block<'_>]) -> Option<SiteFrontend> {
     let by_http =
         blocks.iter().filter(|block| block.pass().is_some_and(|it| it.scheme == "http://"));
@@ -56,7 +57,8 @@ pub(super) fn preferred_frontend(blocks: &[Block<'_>]) -> Option<SiteFrontend> {
             ("", name) if name.starts_with('@') => Some("/"),
             _ => None,
         };
-        // The service gets the path of the location, unless `proxy_pass` or `rewrite` gives it another.
+        // The service gets the path of the location, unless `proxy_pass` or `rewrite` gives it
+        // another.
         let pass_path =
             block.pass().map(|it| it.rest).filter(|it| it.starts_with('/') && !it.contains('$'));
         let inside = pass_path
@@ -87,8 +89,9 @@ pub(super) fn preferred_frontend(blocks: &[Block<'_>]) -> Option<SiteFrontend> {
     }))
 }
 
-/// Returns the headers that a block adds to a request from this machine. They reach the mesh's log, so a fixed text that could be a
-/// secret is left out, and so is a variable whose value only nginx knows.
+/// Returns the headers that a block adds to a request from this machine. They are stored in the
+/// mesh's log, so a fixed value that could be a secret is omitted. So is a variable whose value
+/// only nginx knows.
 fn headers(
     block: &Block<'_>,
     host: Option<&str>,
@@ -125,7 +128,8 @@ fn headers(
         (name.len() <= NAME_BYTES_MAX).then_some((name, value))
     });
     let mut known = known.take(HEADERS_MAX).collect_map();
-    // This entry says that a visit tells of HTTPS in all the ways in which nginx does.
+    // A remaining `x-forwarded-proto` promises that a visit signals HTTPS in every way that nginx
+    // does. Drop it if such a header was omitted.
     known.retain(|name, _| !hides_scheme || name != "x-forwarded-proto");
     known
 }

@@ -1,4 +1,8 @@
-//! State of one group in the loop of the node beside nginx.
+//! State of one group in the node's nginx loop: the desired, loaded and on-disk server lists, and
+//! the request counts.
+//!
+//! The loaded list may have no server that gets traffic. The list on disk always has one, so that
+//! nginx still serves if it restarts without the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -39,15 +43,16 @@ pub(super) struct NginxGroup {
     paths: GroupPaths,
     managed: Result<ManagedUpstream, String>,
     states: UpstreamStates,
-    /// Whether the last server was drained, and none has got users since.
+    /// Whether the last server was drained, and none has had traffic since.
     is_drained: bool,
-    /// State of the sites in a maintenance.
+    /// How far the sites are closed, during a maintenance.
     pub(super) closure: Option<ClosureReport>,
-    /// Servers that nginx has got last.
+    /// Servers that nginx loaded last.
     loaded: UpstreamServers,
-    /// Servers in the group's file. They differ from the loaded ones while none of those gets users.
+    /// Servers in the group's file. They differ from `loaded` while no loaded server gets traffic.
     on_disk: UpstreamServers,
-    /// Instances that are to be asked for the files of another release, and those that nginx has got last.
+    /// Instances that serve the static files missing from another release: the desired ones, and
+    /// those that nginx loaded last.
     sources: FileSources,
     loaded_sources: FileSources,
     layout: GroupLayout,
@@ -58,21 +63,21 @@ pub(super) struct NginxGroup {
     requests: Option<BTreeMap<ServerName, ServerRequests>>,
 }
 
-/// Requests of one server.
 #[derive(Default)]
 struct ServerRequests {
     finished: RequestCount,
-    /// Requests of the last look.
+    /// Requests seen in the last poll, by route.
     routes: Vec<RouteCount>,
     stalled: Option<u32>,
     open: Backlog,
 }
 
-/// Whether nginx may get a list in which no server gets users. The file has such a list only for the moment of a reload.
+/// Whether nginx may load a list in which no server gets traffic. Such a list is on disk only
+/// during the reload.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum EmptyList {
     Allowed,
-    /// nginx is stopped, or the machine shuts down: the file could stay that way.
+    /// nginx is stopped, or the machine is shutting down, so the empty list could remain on disk.
     Forbidden,
 }
 
@@ -116,6 +121,7 @@ impl NginxGroup {
         )
     }
 
+    /// Reloads the group's record, and queries the agents of its servers.
     pub(super) async fn probe_servers(&mut self, data_dir: &Path) {
         self.managed = self.load(data_dir);
         if let Ok(managed) = &self.managed {
@@ -128,13 +134,13 @@ impl NginxGroup {
             if self.uses_site_template() { self.states.file_sources() } else { FileSources::new() };
     }
 
-    /// Whether baton writes a site of the present form for the group.
+    /// Returns whether baton generates a site of the current edition for the group.
     fn uses_site_template(&self) -> bool {
         let site = self.managed.as_ref().ok().and_then(|managed| managed.site.as_ref());
         site.is_some_and(|site| site.edition == SiteEdition::Second && site.serves_requests())
     }
 
-    /// Returns the directory of a person's lines for that site.
+    /// Returns the directory with the admin's config snippets for the generated site.
     pub(super) fn snippets_directory(&self) -> PathBuf {
         own_lines(&self.name)
     }
@@ -147,7 +153,8 @@ impl NginxGroup {
         }
     }
 
-    /// Counts the requests that have ended. `open` has the connections to each address, if they were counted anew.
+    /// Counts the finished requests. `open` has the connections to each address, if they were
+    /// counted in this poll.
     pub(super) fn count_requests(&mut self, open: Option<&ConnectionCounts>) {
         let upstream = self.layout.upstream.as_deref().unwrap_or_default();
         let Some(mut new) =
@@ -195,7 +202,7 @@ impl NginxGroup {
         self.loaded.values().filter(|(_, weight)| weight.is_some()).map(|(at, _)| *at)
     }
 
-    /// Returns the facts for the files; `None` if nginx is not to have the group.
+    /// Returns the inputs for rendering the files; `None` if nginx should not have the group.
     fn files<'a>(
         &'a self,
         binary: &NginxBinary,
@@ -222,7 +229,8 @@ impl NginxGroup {
         })
     }
 
-    /// Returns the files in a form that needs no knowledge of the configuration, for when nginx refuses to show that.
+    /// Renders the files without knowledge of the configuration. This is for when nginx rejects the
+    /// configuration, and so does not print it.
     pub(super) fn fallback_files(&self, binary: &NginxBinary) -> Vec<(PathBuf, String)> {
         let upstream = self.managed.as_ref().ok().map(|it| it.backend.clone());
         let has_hash = self.managed.as_ref().is_ok_and(|it| !it.shares.is_empty());
@@ -242,26 +250,28 @@ impl NginxGroup {
         }
     }
 
-    /// Whether nginx serves only its own server. It then goes on sending to the last slot, while the outer balancer takes the server out.
+    /// Returns whether nginx serves only the local server. It then keeps sending to the last slot
+    /// while the external balancer takes the server out.
     fn has_external_balancer(&self) -> bool {
         self.managed
             .as_ref()
             .is_ok_and(|managed| managed.site.as_ref().is_some_and(|it| it.behind.is_some()))
     }
 
-    /// Whether nginx is to have another list than the file.
+    /// Returns whether nginx should load a different list than the one that stays on disk.
     pub(super) fn differs_from_disk(&self) -> bool {
         self.servers_to_load(EmptyList::Allowed) != self.servers_to_load(EmptyList::Forbidden)
     }
 
-    /// Takes note that nginx has read the files on somebody else's order.
+    /// Records that something else has reloaded nginx.
     pub(super) fn on_external_reload(&mut self) {
         self.loaded.clone_from(&self.on_disk);
-        // If the files still have any, they are behind, and the next reload comes before the next reading.
+        // If the files still list other sources, they are outdated, and the next reload comes
+        // before the next report.
         self.loaded_sources.clone_from(&self.sources);
     }
 
-    /// Returns whether the files or the loaded servers differ from the wanted ones.
+    /// Returns whether the files or the loaded servers differ from the desired ones.
     pub(super) fn is_outdated(&self, binary: &NginxBinary, empty: EmptyList) -> bool {
         let differs = |(path, text): &(PathBuf, String)| {
             binary::read(path).ok().flatten().as_ref() != Some(text)
@@ -272,28 +282,29 @@ impl NginxGroup {
         })
     }
 
-    /// Writes the files that nginx is to load next. [`Self::write_fallback_list`] must follow.
+    /// Writes the files that nginx should load next. Call [`Self::write_fallback_list`] after the
+    /// reload.
     pub(super) fn write(
         &mut self,
         binary: &NginxBinary,
         data_dir: &Path,
         empty: EmptyList,
     ) -> Result<(), String> {
-        // A person may have run `--apply` or edited a site since the last look.
+        // An admin may have run `--apply` or edited a site since the last poll.
         self.managed = self.load(data_dir);
         self.read_layout(binary, &binary.test()?);
         let servers = self.servers_to_load(empty);
         let Some(files) = self.files(binary, &self.layout, &servers) else { return Ok(()) };
         let current = binary::read(&self.paths.http).ok().flatten().unwrap_or_default();
         let texts = binary.apply(&files.write_steps(&current), |_| Ok(()))?;
-        // baton's own site may have become the entrance.
+        // baton's generated site may have become the preferred frontend.
         self.read_layout(binary, &texts);
         (self.on_disk, self.loaded) = (self.servers_to_load(EmptyList::Forbidden), servers);
         self.loaded_sources.clone_from(&self.sources);
         Ok(())
     }
 
-    /// Leaves a list in the file with which nginx serves if it starts without this node.
+    /// Leaves a list on disk with which nginx can serve if it starts without this node.
     pub(super) fn write_fallback_list(&self, binary: &NginxBinary) -> Result<(), String> {
         let files = self.files(binary, &self.layout, &self.on_disk);
         let Some(files) = files.filter(|_| self.on_disk != self.loaded) else { return Ok(()) };
@@ -302,7 +313,8 @@ impl NginxGroup {
             .map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// Notes how far a maintenance has closed the sites, once nginx has the present files. Only its workers from before can still pass requests on.
+    /// Updates how far a maintenance has closed the sites. Call it once nginx has loaded the
+    /// current files: only old workers can then still forward requests.
     pub(super) fn update_closure(&mut self, old_workers: &BTreeMap<u32, WorkerConnections>) {
         let is_open = |worker: &WorkerConnections| {
             worker.waiting > 0
@@ -325,6 +337,7 @@ impl NginxGroup {
             self.managed.as_ref().ok().and_then(|managed| managed.maintenance).map(state);
     }
 
+    /// Returns the state of each loaded server, for the report to the leader.
     pub(super) fn server_states(
         &self,
         old_workers: &BTreeMap<u32, WorkerConnections>,
@@ -333,7 +346,8 @@ impl NginxGroup {
         self.managed.as_ref().map_err(Clone::clone)?;
         self.layout.upstream.as_ref().ok_or_else(|| self.no_upstream_message())?;
         let in_use = self.targets().collect_set();
-        // A waiting client is sent to the next server if this one has stopped, unless its worker knows of no other.
+        // If this server stops, nginx sends a waiting client to the next one, unless the client's
+        // worker knows no other server in use.
         let depends_on = |worker: u32, at: SocketAddr| {
             targets
                 .get(&worker)

@@ -1,4 +1,5 @@
-//! Edits that give a person's site baton's small includes: the log for the error guard, the cookie for canaries, and the page of a maintenance.
+//! Edits an admin's site to add baton's small includes: the log for the error guard, the cookie for
+//! canaries, and the maintenance page.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,14 +8,13 @@ use std::path::PathBuf;
 use super::files::is_managed;
 use super::syntax::{ConfigFiles, Directive};
 
-/// Change of one line.
 pub(super) enum DirectiveEdit<'a> {
-    /// Adds lines after this one, or at the beginning of its block.
+    /// Adds lines after this directive, or at the start of its block.
     Add(&'a Directive<'a>, String),
     Replace(&'a Directive<'a>, String),
 }
 
-/// Writes the edit as advice.
+/// Formats the edit as an instruction for the admin.
 impl fmt::Display for DirectiveEdit<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -50,7 +50,7 @@ pub(super) fn apply_edits(
     texts.iter().filter(|(file, _)| !is_managed(file)).filter_map(edit_file).collect()
 }
 
-/// Returns the white space before a new line, in the style of its neighbour.
+/// Returns the white space to put before a new directive, in the style of its neighbor.
 fn separator(text: &str, line: &Directive<'_>) -> String {
     let neighbor = line.block.first().filter(|inner| inner.file == line.file).unwrap_or(line);
     let before =

@@ -1,4 +1,5 @@
-//! Place of one group in a configuration: its upstream, and the blocks that send requests to it.
+//! Analyzes how an nginx configuration uses one group: its upstream, and the blocks that send
+//! requests to it.
 
 use super::blocks::Block;
 use super::files::{GroupPaths, is_managed};
@@ -6,31 +7,32 @@ use super::log_placement::LogPlacement;
 use super::syntax::Directive;
 use crate::site_frontend::SiteFrontend;
 
-/// Directives by which an upstream leaves the weighted round robin.
+/// Directives that replace an upstream's default weighted round robin.
 const BALANCING_METHODS: [&str; 5] = ["least_conn", "ip_hash", "hash", "random", "least_time"];
 
-/// Facts from the configuration of nginx.
+/// What the nginx configuration says about one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupLayout {
     /// Name of the upstream that includes the group's servers.
     pub(super) upstream: Option<String>,
     /// Method by which that upstream chooses servers, if it names one.
     pub(super) method: Option<String>,
-    /// Whether nginx would refuse the cookie for canaries: beside a server with `backup`, or as a block's second one.
+    /// Whether nginx would reject the cookie for canaries: the upstream has a `backup` server, or a
+    /// block would set the cookie twice.
     pub(super) rejects_cookie: bool,
     pub(super) logging: LogPlacement,
     /// Whether any block sends requests to the upstream.
     pub(super) is_used: bool,
-    /// Whether baton's log gets any of those.
+    /// Whether baton's log gets any of these requests.
     pub(super) is_logged: bool,
-    /// Whether a maintenance closes all those blocks.
+    /// Whether a maintenance closes all blocks that send to the upstream.
     pub(super) can_close: bool,
-    /// Way into a site that reaches the group by HTTP.
+    /// Frontend of a site that reaches the group by HTTP.
     pub(super) frontend: Option<SiteFrontend>,
 }
 
 impl GroupLayout {
-    /// Reads the layout. `default_log` is the file to which nginx logs without any directive.
+    /// `default_log` is the file to which nginx logs if no directive names one.
     pub(super) fn from_config(
         config: &Directive<'_>,
         paths: &GroupPaths,
@@ -57,13 +59,14 @@ impl GroupLayout {
         }
     }
 
-    /// Whether a hash of the person's chooses the server, so that any change of the list moves users.
+    /// Returns whether the admin's upstream balances by a hash, so that any change to the list
+    /// moves users.
     pub(super) fn has_hash(&self) -> bool {
         self.method.as_deref().is_some_and(|it| it.ends_with("hash"))
     }
 }
 
-/// Returns the line by which a person has chosen the method of an upstream.
+/// Returns the directive by which an admin has chosen an upstream's balancing method.
 pub(super) fn balancing_method<'a>(upstream: &'a Directive<'a>) -> Option<&'a Directive<'a>> {
     upstream.block.iter().find(|directive| {
         BALANCING_METHODS.contains(&directive.word(0)) && !is_managed(directive.file)
@@ -85,7 +88,7 @@ pub(super) fn proxying_blocks<'a>(config: &'a Directive<'a>, upstream: &str) -> 
     Block::all(config).into_iter().filter(leads).collect()
 }
 
-/// Returns a line that would set the cookie of the module `userid` a second time in a block.
+/// Returns a directive that would set the `userid` cookie a second time in a block.
 pub(super) fn duplicate_cookie<'a>(
     block: &'a Directive<'a>,
     paths: &GroupPaths,

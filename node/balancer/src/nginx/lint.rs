@@ -1,6 +1,8 @@
-//! Lines of a person's configuration that work against baton, or that one of its includes doubles or cancels.
+//! Finds directives in an admin's nginx configuration that interfere with baton, or that one of
+//! baton's includes duplicates or overrides.
 //!
-//! Each remark has an edit that helps. It leaves the service its paths and headers, or the remark says what changes.
+//! Each warning suggests a fix. The fix keeps the paths and headers that the service receives, or
+//! else the warning says what changes.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,17 +20,17 @@ use super::syntax::Directive;
 use super::takeover;
 use crate::haproxy_config::HostResolver;
 
-/// Lines that one remark names.
+/// Maximum number of directives that one warning lists.
 const LINES_MAX: usize = 20;
 
-/// Configuration with one group.
+/// Checks an nginx configuration for one group.
 pub(super) struct ConfigLinter<'a> {
     pub(super) config: &'a Directive<'a>,
     pub(super) paths: &'a GroupPaths,
     pub(super) layout: &'a GroupLayout,
     pub(super) list: &'a ServerList,
     pub(super) lookup: HostResolver<'a>,
-    /// File to which nginx logs without any directive.
+    /// File to which nginx logs if no directive names one.
     pub(super) default_log: &'a str,
     /// Whether a cookie may keep each user on one version.
     pub(super) has_cookie: bool,
@@ -50,7 +52,7 @@ fn advise_add(line: &Directive<'_>, new: &str) -> String {
     DirectiveEdit::Add(line, new.to_owned()).to_string()
 }
 
-/// Returns the lines `proxy_set_header` that would hold in a block without baton's include.
+/// Returns the `proxy_set_header` lines that would apply in a block without baton's include.
 fn custom_headers<'a>(block: &Block<'a>) -> Vec<&'a Directive<'a>> {
     block.effective("proxy_set_header", |it| !is_managed(it.file))
 }
@@ -59,7 +61,8 @@ fn sets_header(headers: &[&Directive<'_>], name: &str) -> bool {
     headers.iter().any(|it| it.word(1).eq_ignore_ascii_case(name))
 }
 
-/// Returns the lines that give a location further headers, and keep those that it inherits.
+/// Returns the lines that add the `new` headers to a location. They repeat the inherited headers,
+/// which nginx would otherwise drop.
 fn with_headers(block: &Block<'_>, new: &[(&str, &str)]) -> String {
     let is_in_block = |header: &Directive<'_>| {
         block.location().block.iter().any(|other| std::ptr::eq(other, header))
@@ -72,7 +75,8 @@ fn with_headers(block: &Block<'_>, new: &[(&str, &str)]) -> String {
     String::from_iter(new.chain(repeated).map(|it| format!(" {it}")))
 }
 
-/// Whether an edit of a line would reach blocks with different headers, because they include its file.
+/// Returns whether `line` is in a file that blocks with different headers include, so that an edit
+/// would affect all of them.
 fn is_shared(line: &Directive<'_>, blocks: &[Block<'_>]) -> bool {
     let texts =
         |block: &Block<'_>| Vec::from_iter(custom_headers(block).into_iter().map(Directive::text));
@@ -87,7 +91,7 @@ fn is_shared(line: &Directive<'_>, blocks: &[Block<'_>]) -> bool {
 }
 
 impl<'a> ConfigLinter<'a> {
-    /// Returns the remarks, the worst first.
+    /// Returns the warnings, the most severe first.
     pub(super) fn warnings(&self) -> Vec<BalancerConfigWarning> {
         let Some(upstream) = &self.layout.upstream else { return Vec::new() };
         let (blocks, proxying) =
@@ -109,13 +113,14 @@ impl<'a> ConfigLinter<'a> {
         );
         all.extend(proxying.iter().filter_map(|it| self.check_cookie(it)));
         all.sort_by_key(|it| it.effect);
-        // One edit may help many locations.
+        // One edit may fix many locations.
         let mut seen_fixes = BTreeSet::new();
         all.retain(|it| seen_fixes.insert(it.fix.clone()));
         all
     }
 
-    /// Returns the edits after which baton counts all requests of the group, keeps each user on one version, and can close its locations.
+    /// Returns the edits after which baton counts all requests of the group, keeps each user on one
+    /// version, and can close its locations.
     pub(super) fn missing_includes(&self) -> Vec<DirectiveEdit<'a>> {
         let mut edits = Vec::new();
         for block in self
@@ -141,7 +146,7 @@ impl<'a> ConfigLinter<'a> {
         edits
     }
 
-    /// Returns the remark on a configuration that has no line for the group yet.
+    /// Returns the hint for a configuration in which no site uses the group yet.
     pub(super) fn unused_upstream_hint(&self, upstream: &str) -> BalancerConfigWarning {
         let fix = "write into a location of your site, in place of lines such as try_files, and reload nginx:";
         warning(
@@ -151,7 +156,8 @@ impl<'a> ConfigLinter<'a> {
         )
     }
 
-    /// Names a line that sends requests to servers of the group, and not through its upstream.
+    /// Warns about a directive that sends requests to the group's servers directly, bypassing its
+    /// upstream.
     fn check_bypass(
         &self,
         block: &Block<'_>,
@@ -180,7 +186,8 @@ impl<'a> ConfigLinter<'a> {
             Some(line) => (line, line.text().replacen(address, upstream, 1)),
             None => (directive, format!("{} {scheme}{upstream}{rest};", directive.word(0))),
         };
-        // nginx takes its default `Host` from the line, and the redirects that it rewrites.
+        // nginx derives the default `Host` header and the default `proxy_redirect` from this
+        // directive.
         let (custom, is_http) = (custom_headers(block), directive.word(0) == "proxy_pass");
         let names_target = custom.iter().any(|header| {
             header.word(2).contains("$proxy_host") || header.word(2).contains("$proxy_port")
@@ -224,7 +231,7 @@ impl<'a> ConfigLinter<'a> {
         Some(warning(effect, problem, fix))
     }
 
-    /// Names the lines that the include for a whole location doubles or cancels.
+    /// Warns about directives that the location include duplicates or overrides.
     fn check_location_include(
         &self,
         block: &Block<'_>,
@@ -235,7 +242,7 @@ impl<'a> ConfigLinter<'a> {
             return Vec::new();
         };
         let custom = custom_headers(block);
-        // The service keeps what it has got from the include, WebSockets above all.
+        // The fix must keep the headers that the include provides, above all those for WebSockets.
         let missing = HEADERS.iter().filter(|it| !sets_header(&custom, it.name));
         let missing =
             Vec::from_iter(missing.filter_map(|it| Some((it.name, *it.equivalents.first()?))));
@@ -261,7 +268,7 @@ impl<'a> ConfigLinter<'a> {
         let hidden = Vec::from_iter(
             custom.iter().filter(|it| is_equivalent(it).is_none()).map(|it| it.text()),
         );
-        // Beside the include, a site can add headers, and cannot change those of baton.
+        // Next to the include, a site can add headers, but cannot change those of baton.
         let fix = match has_local_headers
             || is_shared
             || custom.iter().any(|it| is_equivalent(it) == Some(false))
@@ -306,7 +313,8 @@ impl<'a> ConfigLinter<'a> {
         all
     }
 
-    /// Names a header of a person that does not reach the service through baton's site.
+    /// Warns about an admin's header that does not reach the service through baton's generated
+    /// site.
     fn check_generated_site(&self, block: &Block<'_>) -> Option<BalancerConfigWarning> {
         block.directive.find_include(&self.paths.proxy)?;
         let is_usual = |line: &Directive<'_>| {
@@ -326,7 +334,7 @@ impl<'a> ConfigLinter<'a> {
         Some(warning(ConfigImpact::Harm, format!("baton's site cancels {line}"), fix))
     }
 
-    /// Names what the includes for the log and the cookie double or cancel.
+    /// Warns about directives that the includes for the log and the cookie duplicate or override.
     fn check_small_includes(&self, block: &Block<'_>) -> Option<BalancerConfigWarning> {
         if let Some(second) = layout::duplicate_cookie(block.directive, self.paths) {
             let problem =
@@ -348,14 +356,15 @@ impl<'a> ConfigLinter<'a> {
         ))
     }
 
-    /// Names the lines because of which baton's log misses requests that a block sends to the group.
+    /// Returns a problem and a fix for each way in which baton's log misses requests that a block
+    /// sends to the group.
     fn check_logging(&self, block: &Block<'a>) -> Vec<(String, DirectiveEdit<'a>)> {
         let kind = block.pass().map_or("", |pass| pass.directive.word(0).trim_end_matches("_pass"));
         let switch = format!("{kind}_intercept_errors");
         let mut switches =
             block.self_and_ancestors().flat_map(|it| &it.block).filter(|it| it.word(0) == switch);
         let intercepts = switches.next().is_some_and(|it| it.word(1) == "on");
-        // nginx makes these two answers itself.
+        // nginx generates 502 and 504 itself, so their error pages apply even without interception.
         let applies = |page: &&Directive<'_>| {
             intercepts || page.words.iter().any(|it| matches!(*it, "502" | "504"))
         };
@@ -391,7 +400,7 @@ impl<'a> ConfigLinter<'a> {
         ends.into_iter().map(gap).collect()
     }
 
-    /// Returns the line that keeps baton's log from a block, and the edit that brings it there.
+    /// Returns the directive that keeps baton's log out of a block, and the edit that adds the log.
     fn missing_log(&self, end: &Block<'a>) -> (String, DirectiveEdit<'a>) {
         let line = include(&self.paths.log_include);
         let Some(source) = self.layout.logging.logging_block(end, self.paths) else {
@@ -412,7 +421,7 @@ impl<'a> ConfigLinter<'a> {
         (cause.to_string(), fix)
     }
 
-    /// Names a block that sends users to the group, and gives them no cookie for canaries.
+    /// Warns about a block that sends users to the group without the cookie for canaries.
     fn check_cookie(&self, block: &Block<'_>) -> Option<BalancerConfigWarning> {
         let has_cookie = |ancestor: &Directive<'_>| {
             self.paths.is_included_by(ancestor) || ancestor.includes(&self.paths.cookie)

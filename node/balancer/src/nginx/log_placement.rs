@@ -1,7 +1,8 @@
-//! Blocks in which nginx writes baton's log. It logs a request where that ends, and an `access_log` turns off all inherited ones.
+//! Decides in which blocks baton's `access_log` goes. nginx logs a request in the block where it
+//! ends, and an `access_log` disables all inherited ones.
 //!
-//! baton's line in the block `http` serves all sites that have no log of their own. Another site has a line beside that log, or gets
-//! both from the include of its location.
+//! baton's line in the `http` block covers all sites without a log of their own. Any other site
+//! either includes baton's line next to its log, or gets both logs from the location include.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -10,28 +11,30 @@ use super::blocks::Block;
 use super::files::{GroupPaths, is_managed};
 use super::syntax::Directive;
 
-/// Log of a site, in words that depend on no other line of the configuration.
+/// A site's access log, in a form that depends on no other line of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SiteLog {
     pub(super) path: String,
-    /// Definition of its format; `None` for nginx's own.
+    /// Definition of its format; `None` for nginx's default.
     pub(super) format: Option<String>,
     /// Value of its `if=`.
     pub(super) condition: Option<String>,
 }
 
-/// Places of baton's log.
+/// Where baton's log is configured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LogPlacement {
-    /// Whether it is in the block `http`. As the only one there, it would turn off nginx's default log.
+    /// Whether baton's log is in the `http` block. If it were the only log there, it would disable
+    /// nginx's default log.
     pub(super) is_in_http: bool,
-    /// If it is in the include for locations: the logs that it turns off there, and that the include repeats. Each has the names of
-    /// the sites that it is for; none if it is for all.
+    /// Set if baton's log is in the location include. It disables the inherited logs there, so the
+    /// include repeats them. Each log maps to the names of its sites, or to an empty set if it is
+    /// for all.
     pub(super) in_locations: Option<BTreeMap<SiteLog, BTreeSet<String>>>,
 }
 
 impl LogPlacement {
-    /// Chooses the places. `default_log` is the file to which nginx logs without any directive.
+    /// `default_log` is the file to which nginx logs if no directive names one.
     pub(super) fn from_config(
         config: &Directive<'_>,
         paths: &GroupPaths,
@@ -51,7 +54,7 @@ impl LogPlacement {
         Self { is_in_http, in_locations: logs_to_repeat(http, &blocks, paths, default_log) }
     }
 
-    /// Returns the block whose logs hold for a request that ends in `block`.
+    /// Returns the block whose logs apply to a request that ends in `block`.
     pub(super) fn logging_block<'a>(
         &self,
         block: &Block<'a>,
@@ -79,12 +82,13 @@ impl LogPlacement {
     }
 }
 
-/// Whether a block turns off all logs, also those beside that line.
+/// Returns whether a block has `access_log off`, which also disables the other logs in that block.
 pub(super) fn is_off(block: &Directive<'_>) -> bool {
     block.children_named("access_log").any(|it| it.word(1) == "off")
 }
 
-/// Returns the logs of a person that hold in a block, or would without baton's lines; `None` if that is nginx's default.
+/// Returns the admin's logs that apply in a block, ignoring baton's lines; `None` if nginx's
+/// default applies.
 pub(super) fn custom_logs<'a>(block: &Block<'a>) -> Option<Vec<&'a Directive<'a>>> {
     let logs = block.effective("access_log", |it| !is_managed(it.file));
     let is_off = logs.iter().any(|it| it.word(1) == "off");
@@ -113,7 +117,8 @@ fn logs_to_repeat(
         };
         sites.push((name.trim_start_matches('.').to_lowercase(), logs));
     }
-    // The include can tell its users apart only by the name of their site, and not by one that nginx fills in.
+    // The include can tell blocks apart only by their site's name, and only if that name has no
+    // variable.
     let is_unambiguous = |(name, logs): &(String, Vec<SiteLog>)| {
         sites
             .iter()
@@ -130,8 +135,9 @@ fn logs_to_repeat(
     Some(all)
 }
 
-/// Returns a log without the name of its format, and without its buffer, which all lines for a file share. `None` if nginx could
-/// refuse even that one day: its directory may go, and so may a variable of the person.
+/// Returns a log with its format inlined, and without its buffer, which all lines for one file
+/// share. Returns `None` if nginx could later reject the copy, because its directory or an admin's
+/// variable that it uses may be removed.
 fn standalone_log(
     log: &Directive<'_>,
     http: &Directive<'_>,

@@ -1,10 +1,11 @@
-//! nginx on this machine. Its free version can neither check servers nor change them while it runs. So the node asks the agents,
-//! writes the servers into a file, and reloads nginx.
+//! Integration with nginx on this machine.
 //!
-//! * `blocks`: what the blocks of a configuration inherit; `layout`: what it does with one group; `entrance`: where its users come in
-//! * `log_placement`: where requests are counted; `review`: lines that work against baton; `takeover`: upstreams of other people
-//! * `files`, `site`, `contract`, `behind`: texts that baton writes; `log`: nginx's counts; `errors`: its error logs; `visit_log`: who has answered a visit
-//! * `probe`: questions to the servers; `steering`: the node's loop; `group`: its state for one group; `apply`: the command
+//! Open-source nginx can neither health-check its servers nor change them at runtime. So the node
+//! queries each server's agent, writes the server list into a file, and reloads nginx. It counts
+//! requests from an access log that nginx writes for baton.
+//!
+//! [`apply`] implements `baton lb nginx --apply`, and [`NginxController`] is the node's loop
+//! afterwards.
 
 mod access_log;
 mod apply;

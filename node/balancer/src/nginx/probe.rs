@@ -1,4 +1,5 @@
-//! Questions to the servers of a group that HAProxy would ask itself.
+//! Probes a group's servers on behalf of nginx: queries each agent and connects to each service.
+//! HAProxy does both itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,16 +25,14 @@ use super::files::UpstreamServers;
 use super::site_template::FileSources;
 use baton_host::clock;
 
-/// Time that an agent gets for its answer, and a service to accept a connection.
+/// Time for an agent to respond, and for a service to accept a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Bytes of an agent's answer that are read.
 const RESPONSE_BYTES_MAX: u64 = 256;
 
-/// Servers that are asked at once.
 const CONCURRENT_PROBES_MAX: usize = 128;
 
-/// Knowledge of the servers of one group, each with the address that nginx is to use.
+/// Probed state of each server of one group, with the address that nginx should use.
 #[derive(Default)]
 pub(super) struct UpstreamStates(pub(super) BTreeMap<ServerName, (SocketAddr, UpstreamState)>);
 
@@ -47,13 +46,14 @@ impl UpstreamStates {
         )
     }
 
-    /// Adds a server that is to be tried first at the address that a person's upstream has for it.
+    /// Adds a server whose first probe goes to `at`, its address in the admin's upstream.
     pub(super) fn insert_at(&mut self, name: ServerName, at: SocketAddr) {
         let state = UpstreamState::new(name.slot);
         self.0.insert(name, (at, state));
     }
 
-    /// Asks each server of the list once, and forgets the others. `is_shared` says whether the group has other balancers, too.
+    /// Probes each server of the list once, and forgets all others. `is_shared` says whether the
+    /// group has other balancers too.
     pub(super) async fn probe_all(
         &mut self,
         group: &GroupName,
@@ -72,7 +72,7 @@ impl UpstreamStates {
             else {
                 continue;
             };
-            // A service beside nginx often listens only for this machine.
+            // A service on the same machine often listens only on loopback.
             let ips = local_ips
                 .contains(&ip)
                 .then_some(IpAddr::from(Ipv4Addr::LOCALHOST))
@@ -85,7 +85,7 @@ impl UpstreamStates {
                 .map_or((None, UpstreamState::new(slot)), |(at, state)| (Some(at), state));
             addresses.sort_by_key(|it| Some(*it) != old);
             let usual = addresses.first().copied().unwrap_or(SocketAddr::new(ip, port));
-            // The hash for canaries goes by the address, so all balancers need the same.
+            // The hash for canaries depends on the address, so all balancers must use the same one.
             if is_shared {
                 addresses.sort_by_key(|it| it.ip() != ip);
             }
@@ -103,7 +103,7 @@ impl UpstreamStates {
             futures::stream::iter(probes).buffer_unordered(CONCURRENT_PROBES_MAX).collect().await;
     }
 
-    /// Returns the servers as nginx is to have them.
+    /// Returns the servers that nginx should load.
     pub(super) fn desired(&self) -> UpstreamServers {
         let weights = weights(self.0.iter().map(|(name, (_, state))| (name, state)));
         self.0
@@ -112,7 +112,7 @@ impl UpstreamStates {
             .collect_map()
     }
 
-    /// Returns the instances that are asked for a file which another release lacks.
+    /// Returns the instances that nginx may ask for a static file that another release lacks.
     pub(super) fn file_sources(&self) -> FileSources {
         let mut sources = FileSources::new();
         for (address, release) in
@@ -123,7 +123,8 @@ impl UpstreamStates {
         sources
     }
 
-    /// Returns the servers as the disk is to have them, where it had `before`: never without one that gets users.
+    /// Returns the list to store on disk, where at least one server always gets traffic. `before`
+    /// is the previous list on disk.
     pub(super) fn for_disk(&self, before: &UpstreamServers) -> UpstreamServers {
         let mut servers = self.desired();
         if servers_with_traffic(&servers).is_empty() {
@@ -156,7 +157,7 @@ async fn first_reachable(addresses: &[SocketAddr]) -> Option<SocketAddr> {
     None
 }
 
-/// Returns the state of an instance, and its release if the agent names that.
+/// Returns the state of an instance, and its release if the agent reports it.
 async fn query_agent(
     agent: Option<SocketAddr>,
     instance: &str,
@@ -168,7 +169,8 @@ async fn query_agent(
         let started = Instant::now();
         let (mut stream, mut response) = (TcpStream::connect(agent).await?, String::new());
         stream.write_all(format!("{instance}{end}\n").as_bytes()).await?;
-        // After a stall of this daemon, the agent may have answered without the name, and so about another instance.
+        // If this daemon stalled before sending the instance name, the agent may have responded
+        // without it, about another instance.
         if started.elapsed() > PROBE_TIMEOUT {
             return Err(io::ErrorKind::TimedOut.into());
         }

@@ -1,4 +1,5 @@
-//! Site that baton writes for the domains of a group or for its outer balancer, and its place among a person's sites.
+//! Renders the nginx site that baton generates for a group's domains or its external balancer, and
+//! checks that it does not conflict with the admin's sites.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -18,8 +19,8 @@ use baton_host::nginx::SITE_PREFIX;
 use baton_host::nginx::custom_directives::CustomDirectives;
 use baton_host::site::SiteEdition;
 
-/// Returns the files of a site, in an order of writing in which each step is a valid configuration.
-/// A site of the first edition has no `template`.
+/// Returns the files of a site, in a write order that keeps the configuration valid after each
+/// step. `template` is `None` for a site of the first edition.
 pub(super) fn render_files(
     group: &GroupName,
     site: &ManagedSite,
@@ -70,8 +71,8 @@ pub(super) fn render_files(
     };
     let mut certificates = site.domains.iter().filter_map(|(_, certificate)| certificate.as_ref());
     if let Some(certificate) = certificates.next().filter(|_| template.is_some()) {
-        // Without `default_server`, a person's site keeps that role, also one that is added later. A client that names no site in
-        // its handshake still reaches the right one by its header Host.
+        // Omit `default_server`, so that an admin's site can have that role, even one added later.
+        // A client without SNI still reaches the right site by its `Host` header.
         let _ = writeln!(
             text,
             "# The first site of a port gets the unknown names.\nserver {{\n    {}\n    server_name \"~^unknown-to-{}$\";\n    {}{header_limits}return 421;\n}}",
@@ -101,7 +102,7 @@ pub(super) fn render_files(
         server(&listen(port), domain, &(tls(certificate) + &server_lines));
     }
     let others = format!("challenges-of-baton-{group}");
-    // nginx needs a server in each upstream, also in one that is never asked.
+    // nginx needs a server in each upstream, even in one that is never used.
     let lines = site
         .others
         .values()
@@ -124,7 +125,8 @@ pub(super) fn render_files(
     vec![(challenge, challenge_text), (site.file.clone(), text)]
 }
 
-/// Returns the blocks `server` that a grant leads to, for its first domain and with a certificate. Blocks.
+/// Returns the `server` blocks that a grant would produce for its first domain, assuming a
+/// certificate. Blocks.
 pub fn preview(group: &GroupName, grant: &SiteGrant) -> String {
     let with_certificate = |domain: &Domain| {
         let [pair, _] = grant.certificate_files(group, domain);
@@ -159,13 +161,13 @@ pub fn has_http2_directive() -> bool {
 
 /// Facts about the installed nginx that matter to a new site.
 pub struct NginxSurvey {
-    /// File that nginx reads after a person's sites.
+    /// Path for the new site, which nginx reads after the admin's sites.
     pub file: PathBuf,
-    /// Remarks for a person.
+    /// Hints for the admin.
     pub notes: Vec<String>,
-    /// Whether a person has set the room for the names of sites.
+    /// Whether the admin has set `server_names_hash_bucket_size`.
     pub has_names_bucket_size: bool,
-    /// Ports of a person's sites, each with the file and the line of its `listen`.
+    /// Ports of the admin's sites, each with the file and the line of its `listen`.
     pub ports: Vec<(u16, PathBuf, String)>,
 }
 
@@ -180,10 +182,11 @@ impl NginxSurvey {
         }
     }
 
-    /// Reads the configuration. Without `domains`, the site is for an outer balancer. Blocks.
+    /// Reads the configuration. If `domains` is empty, the site is for an external balancer.
+    /// Blocks.
     ///
     /// # Errors
-    /// nginx cannot serve these domains, or a person's site has one of them.
+    /// nginx lacks a required module, or an admin's site already has one of the domains.
     pub fn read(group: &GroupName, domains: &[Domain]) -> Result<Self, String> {
         let binary = NginxBinary::find()?;
         let modules: &[_] = if domains.is_empty() {

@@ -1,8 +1,14 @@
-//! Texts that keep the promises of `docs/reference/sites.md` in the sites of `--domain` and `--behind`.
+//! Renders the parts of a `--domain` or `--behind` site that provide the behavior promised in
+//! `docs/reference/sites.md`.
 //!
-//! The location that leads to the service has three layers. The outer one has baton's defaults, so that a line of a person in the
-//! middle one never doubles them. The inner locations are other *ways* to the service, which inherit the person's lines, such as a
-//! password. A request takes a way only after it has reached the middle location, so it cannot pass a location that closes its path.
+//! The location that leads to the service has three nested layers:
+//! - The outer layer has baton's defaults, so that an admin's directive never duplicates one.
+//! - The middle layer includes the admin's config snippets.
+//! - The inner locations are alternative *routes* to the service, such as one without buffering.
+//!   They inherit the snippets, such as a password.
+//!
+//! A request takes an inner route only after it has reached the middle layer, so it cannot bypass a
+//! location that blocks its path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -18,17 +24,19 @@ use baton_host::nginx::maintenance;
 use super::files::{GroupPaths, variable_prefix};
 use crate::domains::{ManagedSite, own_lines};
 
-/// Beginning of the paths of the inner locations, and of the names of the locations that lead there.
+/// Prefixes of the inner locations' paths, and of the named locations that lead there.
 const INNER_PATH_PREFIX: &str = "/baton-internal/";
 const NAMED_LOCATION_PREFIX: &str = "@baton-internal-";
 
-/// Beginning of the name of an upstream with the instances of the other releases.
+/// Name prefix of an upstream with the instances of the other releases.
 pub(super) const OTHER_RELEASE_PREFIX: &str = "other-release-";
 
-/// Instances that are asked for a file that another release lacks, by their release.
+/// Instances of each release. If one release responds with 404 for a static file, nginx tries the
+/// instances of the others.
 pub(super) type FileSources = BTreeMap<ReleaseId, BTreeSet<SocketAddr>>;
 
-/// The sizes of the buffers must fit each other, so each gives way to all that it depends on.
+/// Each default is omitted if the admin sets a related directive, because the buffer sizes must be
+/// consistent with each other.
 const DEFAULTS: [NginxDefault; 8] = [
     BODY_LIMIT,
     NginxDefault { overridden_by: &[], lines: "proxy_http_version 1.1;" },
@@ -51,22 +59,24 @@ const DEFAULTS: [NginxDefault; 8] = [
     },
 ];
 
-/// Directives by which a person decides about retries.
+/// Directives by which an admin takes control of retries.
 const RETRY_DIRECTIVES: [&str; 3] =
     ["proxy_next_upstream", "proxy_next_upstream_tries", "proxy_next_upstream_timeout"];
 
-/// Headers by which frameworks learn the address or the scheme, and that only a client could have set.
+/// Headers from which frameworks read the client's address or the scheme. Only a client could have
+/// set them.
 const DROPPED_HEADERS: [&str; 5] =
     ["Forwarded", "X-Forwarded-Ssl", "X-Forwarded-Scheme", "X-Forwarded-Protocol", "Client-IP"];
 
-/// Returns whether a location is one of baton's ways, which no user can ask for.
+/// Returns whether a location is one of baton's inner routes, which users cannot request.
 pub(super) fn is_internal(words: &[&str]) -> bool {
     words.last().is_some_and(|name| {
         name.starts_with(INNER_PATH_PREFIX) || name.starts_with(NAMED_LOCATION_PREFIX)
     })
 }
 
-/// Returns the other spellings of a header that WSGI, Rack and PHP take for the same, as `X_Real-IP` for `X-Real-IP`.
+/// Returns the other spellings of a header that WSGI, Rack and PHP treat as the same, such as
+/// `X_Real-IP` for `X-Real-IP`.
 fn underscore_spellings(header: &str) -> Vec<String> {
     let Some((first, rest)) = header.split_once('-') else { return Vec::new() };
     let others = underscore_spellings(rest);
@@ -76,10 +86,10 @@ fn underscore_spellings(header: &str) -> Vec<String> {
     after_dash.chain(after_underscore).collect()
 }
 
-/// Facts that decide the texts.
+/// Inputs for rendering a site.
 pub(super) struct SiteTemplate<'a> {
     group: &'a GroupName,
-    /// Beginning of the group's variables.
+    /// Prefix of the group's variables.
     prefix: String,
     upstream: &'a str,
     site: &'a ManagedSite,
@@ -107,22 +117,23 @@ impl<'a> SiteTemplate<'a> {
         }
     }
 
-    /// Returns the facts for a group that may be in maintenance.
     pub(super) fn with_maintenance(self, in_maintenance: bool) -> Self {
         Self { in_maintenance, ..self }
     }
 
-    /// Returns the limits for the head of a request in a block `server` that has none of the person's lines.
+    /// Returns the request header limits for a `server` block without config snippets.
     pub(super) fn default_header_limits() -> String {
         CustomDirectives::default().request_header_defaults().join(" ")
     }
 
-    /// Returns the lines for the block `http`.
+    /// Returns the lines for the `http` block.
     pub(super) fn http_lines(&self) -> String {
         let Self { prefix, upstream, .. } = self;
         let mut text = self.route_map() + &self.other_release_upstreams();
-        // A failed connection has sent nothing. A quick failure of a GET may be an idle connection that the service has just closed, so
-        // that server gets it again, and no other one. The way would give the service `/` for `%2F`.
+        // Choose where to retry. A failed connection has sent nothing, so any server may get the
+        // request. A GET that fails quickly may have hit an idle connection that the service has
+        // just closed, so only the same server gets it again. A path with `%2F` is not retried,
+        // because the inner route would decode it to `/`.
         let _ = writeln!(
             text,
             "map \"$request_method $upstream_status $upstream_bytes_sent $upstream_response_time $upstream_addr $request_uri\" ${prefix}_again {{\n    \
@@ -140,11 +151,15 @@ impl<'a> SiteTemplate<'a> {
         text
     }
 
-    /// Returns the variable that chooses a request's way. The first pattern that fits counts.
+    /// Returns the `map` that chooses a request's inner route. The first matching pattern wins.
     ///
-    /// nginx passes a chunked answer on at once, and still buffers it for a slow client. But it holds back small pieces if it encrypts
-    /// them for HTTP/1, and all of an answer that only the end of its connection ends. Requests that may meet this get no buffer.
-    /// A way sends the path as nginx has decoded it, so a path whose spelling may matter stays.
+    /// nginx forwards a chunked response at once, and still buffers it for a slow client. But it
+    /// holds back small pieces when it encrypts them for HTTP/1, and it holds back a whole response
+    /// that is delimited only by the end of its connection. Requests that may be affected are not
+    /// buffered.
+    ///
+    /// An inner route sends the decoded path, so a path whose encoding may matter takes no inner
+    /// route.
     fn route_map(&self) -> String {
         let path = r"^\S+ \S* \S+ [^? ]*";
         let files = (!self.sources.is_empty())
@@ -165,7 +180,8 @@ impl<'a> SiteTemplate<'a> {
         )
     }
 
-    /// Returns an upstream for each release with the instances of the others, and the variable that names it for an instance.
+    /// Returns for each release an upstream with the instances of the other releases, and a `map`
+    /// from an instance to that upstream.
     fn other_release_upstreams(&self) -> String {
         let Self { prefix, upstream, .. } = self;
         let (mut text, mut choices) = (String::new(), String::new());
@@ -230,7 +246,7 @@ impl<'a> SiteTemplate<'a> {
         let mut lines = Vec::from_iter(
             self.custom.applicable_defaults(&DEFAULTS).into_iter().map(str::to_owned),
         );
-        // Debian's nginx compresses pages, and for that holds back a page that comes in parts.
+        // Debian's nginx compresses pages, which delays a page that is streamed in parts.
         lines.extend((!self.custom.has_in_site(&["gzip"])).then(|| "gzip off;".to_owned()));
         if self.controls_retries() {
             lines.push(format!(
@@ -244,15 +260,16 @@ impl<'a> SiteTemplate<'a> {
         lines
     }
 
-    /// Returns whether baton decides about a second attempt. nginx would also repeat a request that has just ended a service. baton
-    /// needs `error_page` for that, which would turn off a person's pages, and lead out of the location in which their `if` holds.
+    /// Returns whether baton's rules decide about retries. nginx's built-in retry would also repeat
+    /// a request that has just crashed a service. baton's rules need `error_page`, which would
+    /// disable an admin's error pages, and leave the location in which the admin's `if` applies.
     fn controls_retries(&self) -> bool {
         !self.custom.has(&RETRY_DIRECTIVES)
             && !self.custom.has(&["error_page", "proxy_intercept_errors"])
             && !self.custom.has_uninherited_directive()
     }
 
-    /// Returns the lines of a block `server` that serve the group.
+    /// Returns the lines of a `server` block that serve the group.
     pub(super) fn server_lines(&self) -> String {
         let Self { prefix, upstream, .. } = self;
         let (custom, proxy) = (own_lines(self.group), GroupPaths::for_group(self.group).proxy);

@@ -1,4 +1,5 @@
-//! Upstreams that a person has written. baton replaces the lines of the group's servers by one `include`, and keeps all others.
+//! Takes over an upstream that an admin wrote: replaces the lines of the group's servers by one
+//! `include`, and keeps all other lines.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use crate::haproxy_config::HostResolver;
 /// Options of a server that baton sets itself.
 const MANAGED_OPTIONS: [&str; 3] = ["weight=", "down", "backup"];
 
-/// Change of a person's upstream.
+/// Planned change to an admin's upstream.
 #[derive(Debug, Default)]
 pub(super) struct UpstreamTakeover {
     /// Files with their new texts.
@@ -31,12 +32,13 @@ pub(super) struct MemberLine<'a> {
     pub(super) name: ServerName,
 }
 
-/// Whether an upstream belongs to no group. Groups may share their servers and ports, as sites behind one web server do.
+/// Whether an upstream belongs to no group. Groups may share their servers and ports, as sites
+/// behind one web server do.
 pub(super) fn is_unmanaged(upstream: &Directive<'_>) -> bool {
     !upstream.children_named("include").any(|it| it.word(1).ends_with(".servers"))
 }
 
-/// Returns the host and the port of an address as nginx has it.
+/// Splits an nginx address into host and port. The port defaults to 80.
 pub(super) fn split_address(address: &str) -> Option<(&str, u16)> {
     let (host, port) =
         address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, "80"));
@@ -72,7 +74,7 @@ pub(super) fn members<'a>(
     upstream.children_named("server").filter_map(member).collect()
 }
 
-/// Returns the change by which `upstream` gets its `members` from the file `servers`.
+/// Returns the change that makes `upstream` include the file `servers` in place of its `members`.
 pub(super) fn plan(
     texts: &ConfigFiles,
     upstream: &Directive<'_>,
@@ -82,7 +84,7 @@ pub(super) fn plan(
     let hash = layout::balancing_method(upstream).filter(|it| it.word(0).ends_with("hash"));
     let shares = hash.map(|_| hash_weights(members)).unwrap_or_default();
     let members = &Vec::from_iter(members.iter().map(|it| it.line));
-    // A hash goes by the order of the servers.
+    // A hash depends on the order of the servers, so the include takes the first member's position.
     let replaced = members.first().filter(|_| hash.is_some());
     let include = format!("include {};", servers.display());
     let mut takeover = UpstreamTakeover { shares, ..UpstreamTakeover::default() };
@@ -93,7 +95,7 @@ pub(super) fn plan(
                 text.replace_range(line.span.clone(), &include);
                 continue;
             }
-            // A comment after the directive goes with it, unless the line has more.
+            // Remove the whole line with its comment, unless it has other directives.
             let start = old
                 .get(..line.span.start)
                 .map_or(0, |before_line| before_line.rfind('\n').map_or(0, |at| at + 1));
@@ -107,11 +109,13 @@ pub(super) fn plan(
             text.replace_range(if is_alone { start..end } else { line.span.clone() }, "");
         }
         if file == upstream.file {
-            // It may have `hash`, which must come before `keepalive`.
+            // The include goes first, because it may contain `hash`, which must come before
+            // `keepalive`.
             let line_end = if old.contains("\r\n") { "\r\n" } else { "\n" };
             let mut lines =
                 if replaced.is_some() { String::new() } else { format!("{line_end}    {include}") };
-            // A POST fails if its server closes the idle connection just then.
+            // A POST fails if its server closes the idle connection at that moment, so nginx must
+            // close it first.
             if upstream.children_named("keepalive").next().is_some()
                 && upstream.children_named("keepalive_timeout").next().is_none()
             {
@@ -152,7 +156,7 @@ fn hash_weights(members: &[MemberLine<'_>]) -> HashWeights {
     shares
 }
 
-/// Says why a hash will send some users to other servers than before.
+/// Returns a warning if the hash will send some users to a different server after the takeover.
 fn rehash_warning(
     upstream: &Directive<'_>,
     hash: &Directive<'_>,

@@ -1,4 +1,5 @@
-//! Tests of the texts for nginx. The tests on booted servers give them to nginx itself.
+//! Tests of how baton analyzes and renders nginx configuration. The tests on booted servers check
+//! it with a real nginx.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -102,7 +103,7 @@ fn include_repeats_a_log_only_if_needed_and_without_custom_names() {
     }
 }
 
-/// Returns the remarks on a block `server`, without their places.
+/// Returns the warnings for a `server` block, without file names and line numbers.
 fn warnings(site: &str) -> Vec<String> {
     let site = format!(
         "upstream x {{ include baton/web.servers; }} upstream old {{ server web2:8000; }}\nserver {{ {site} }}"

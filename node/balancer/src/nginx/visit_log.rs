@@ -1,4 +1,5 @@
-//! Servers that have answered the requests of a visit. A header in the answer would show their addresses to anybody.
+//! Reads from baton's access log which servers responded to a visit (baton's own test requests). A
+//! response header would reveal their addresses to anybody.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -7,19 +8,19 @@ use std::path::Path;
 
 use super::access_log::{self, READ_BYTES_MAX};
 
-/// End of baton's log at the beginning of some requests.
+/// baton's access log, and its length before the visit started.
 pub struct VisitLog(File, u64);
 
 impl VisitLog {
-    /// Marks the present end of a log.
+    /// Opens the log at its current end.
     pub fn mark(path: &Path) -> Option<Self> {
         let mut file = access_log::open(path).ok()?;
         let end = file.seek(SeekFrom::End(0)).ok()?;
         Some(Self(file, end))
     }
 
-    /// Returns the beginning of each path that a visit has asked for since, with each server that was tried; `None` if the log was
-    /// emptied meanwhile.
+    /// Returns the start of each path that a visit has requested since [`Self::mark`], with each
+    /// server that was tried. Returns `None` if the log was truncated meanwhile.
     pub fn read_attempts(self) -> Option<Vec<(String, SocketAddr)>> {
         let (Self(file, end), mut bytes) = (self, Vec::new());
         (&file).take(READ_BYTES_MAX).read_to_end(&mut bytes).ok()?;

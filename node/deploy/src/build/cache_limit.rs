@@ -1,4 +1,4 @@
-//! Bound on the caches of a group's builds. Few tools ever delete anything from theirs.
+//! Limits the total size of a group's build caches, because few tools ever prune their own.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -14,16 +14,18 @@ use ignore::WalkBuilder;
 use super::layers::ImageLayers;
 use super::{compiler_caches, install_cache, runtime};
 
-/// Size of all caches of a group on a large disk. A big project of Cargo or Gradle needs half of it.
+/// Limit for all caches of a group on a large disk. A big Cargo or Gradle project needs half of it.
 const BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
 
-/// Size up to which they stay on any disk, so that a tool's settings are not deleted for room.
+/// Caches up to this size are kept on any disk, so that a tool's settings are not deleted to free
+/// space.
 const BYTES_MIN: u64 = 64 * 1024 * 1024;
 
-/// Deletes the largest caches of a group, until the others fit. No process of its build may be left.
+/// Deletes the largest caches of a group until the rest fit. No process of the group's build may
+/// still be running.
 pub(super) fn enforce(context: &ClientContext, group: &GroupName) -> io::Result<()> {
     let (home, scratch) = (build_caches::home(group), ImageLayers::scratch_dir(group));
-    // What an admin has put into the home, or mounted there, neither counts nor goes.
+    // Files that an admin has put into the home, or mounted there, are neither counted nor deleted.
     let made = match user::id(&user::build_user(group.as_str())) {
         Ok(user) => remove::list_by_owner(&home, user)?.owned,
         Err(_) => Vec::new(),
@@ -66,7 +68,8 @@ fn disk_usage(cache: &Path) -> u64 {
     entries.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.blocks() * 512).sum()
 }
 
-/// Returns the caches that must go, so that the others take no more than the disk has `free` then.
+/// Returns the caches to delete, so that the remaining ones take no more space than is free
+/// afterwards.
 fn caches_to_delete(mut sizes: Vec<(u64, PathBuf)>, free: u64) -> Vec<(u64, PathBuf)> {
     let total: u64 = sizes.iter().map(|(size, _)| size).sum();
     let limit = (free.saturating_add(total) / 2).clamp(BYTES_MIN, BYTES_MAX);

@@ -1,4 +1,4 @@
-//! Everything that the builds of a group leave on a server.
+//! Lists and removes what the builds of a group leave on a server.
 
 use std::path::{Path, PathBuf};
 
@@ -22,10 +22,8 @@ pub fn paths(group: &GroupName) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Removes the layers from an engine. Their list is among the [`paths`].
-///
-/// # Errors
-/// The engine refuses.
+/// Removes the group's image layers from a container engine. The file that lists them is among the
+/// [`paths`].
 pub async fn remove_layers(engine: ContainerEngine, group: &GroupName) -> Result<(), String> {
     ImageLayers::remove_all(engine, group).await
 }

@@ -1,5 +1,7 @@
-//! Home directory of a clean build. It begins without anything that a build has made, as on a new server. Ordinary builds need those
-//! runtimes and downloads, so they are set aside until the new installation is whole. What an admin has put there never moves.
+//! Gives a clean build a home directory without anything from earlier builds, as on a new server.
+//!
+//! Ordinary builds still need the old runtimes and downloads, so these are set aside until the new
+//! installation is complete. Files that an admin has put there never move.
 
 use std::fs;
 use std::io;
@@ -10,19 +12,19 @@ use baton_files::remove;
 
 use super::install_cache::{discard, is_directory};
 
-/// Home of a group's builds, and the places to which its caches move.
+/// The home of a group's builds, and the directories to which its caches are moved.
 pub(super) struct CleanHome {
     home: PathBuf,
     user: u32,
-    /// Has all caches, so that whatever the user has in the home is from the clean build.
+    /// Holds all old caches. While it exists, everything that the user owns in the home is from the
+    /// clean build.
     former: PathBuf,
-    /// Has the caches while they move in either direction. The home then has the rest of them.
+    /// Holds part of the caches while they move in either direction. The rest is then in the home.
     moving: PathBuf,
     install_dir: PathBuf,
 }
 
 impl CleanHome {
-    /// `install_dir` is the directory of the group's installation.
     pub(super) fn new(home: PathBuf, user: u32, install_dir: &Path) -> Self {
         let (former, moving) = (install_dir.join("former-home"), install_dir.join("moving-home"));
         Self { home, user, former, moving, install_dir: install_dir.to_owned() }
@@ -35,7 +37,8 @@ impl CleanHome {
             let aside = self.moving.join(&path);
             aside.parent().map_or(Ok(()), |parent| FileAccess::Private.ensure_directory(parent))?;
             match fs::rename(self.home.join(&path), aside) {
-                // The home lies on another disk, so there is no way back.
+                // The home is on another file system, so these files cannot be set aside and
+                // restored.
                 Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
                     remove::tree(self.home.join(&path))?
                 }
@@ -63,7 +66,7 @@ impl CleanHome {
     }
 }
 
-/// Moves the entries of one directory into another, unless that has the same name already.
+/// Moves the entries of `from` into `to`, recursively. Entries that exist in `to` are kept.
 fn merge(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let name = entry?.file_name();

@@ -1,4 +1,5 @@
-//! Build by a command. It runs as a user of its own, away from everything on the server that is not public.
+//! Runs a build command in a systemd sandbox, as a dedicated user that sees only the public files
+//! of the server.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write as _};
@@ -20,19 +21,21 @@ use baton_host::{build_caches, user};
 /// Directory of the files that stay for the next build, below `/var/cache`.
 const CACHE_DIRECTORY: &str = "baton";
 
-/// Script around each step. systemd counts an end by SIGTERM as a success, and the trap makes it a failure.
+/// Wraps each step. systemd counts termination by SIGTERM as a success, and the trap turns it into
+/// a failure.
 const SCRIPT: &str = r#"exec 2>&1; trap 'exit 143' TERM; "$@" || exit"#;
 
 /// Actions of `find` at the end of the last step, for each link with an absolute path.
 ///
-/// A release has no links to files outside of it. A virtual environment has one to the system's Python, so such links become
-/// copies. The build's own user makes them, because root must not follow a link of the build.
+/// A release has no links to files outside of it. A virtual environment has one to the system's
+/// Python, so such links become copies. The build's own user makes them, because root must not
+/// follow a link of the build.
 const COPY_LINKED: &str = r#"-xtype f -exec sh -c 'cp "$1" "$1~" && mv -f "$1~" "$1"' sh {} \;"#;
 
-/// Actions before those, with runtimes. Another group sees the same release at another place, so links within it become relative.
+/// Actions of `find` that precede `COPY_LINKED` if the build has runtimes. Another group sees the
+/// same release at another path, so links within the release become relative.
 const MAKE_RELATIVE: &str = r#"-lname "$PWD/*" -exec sh -c 'for link; do ln -sfnr "$(readlink "$link")" "$link"; done' sh {} + -o"#;
 
-/// Restrictions of a build.
 const SANDBOX_SETTINGS: [&str; 15] = [
     "NoNewPrivileges=yes",
     "RestrictSUIDSGID=yes",
@@ -46,25 +49,25 @@ const SANDBOX_SETTINGS: [&str; 15] = [
     "PrivateDevices=yes",
     "RemoveIPC=yes",
     "CacheDirectoryMode=0700",
-    // By the message bus, a build could ask other services to act for it.
+    // Over D-Bus, a build could ask other services to act for it.
     "InaccessiblePaths=-/run/dbus",
     "InaccessiblePaths=-/etc/baton",
     "Environment=LANG=C.UTF-8",
 ];
 
-/// Step of a build.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum BuildStep {
-    /// The runtimes and the dependencies. Later versions take the result, so this step is told none.
+    /// Installs the runtimes and dependencies. Later versions reuse the result, so this step does
+    /// not get the version.
     Install,
     Build,
 }
 
-/// Surroundings in which the steps of a build run.
+/// Environment in which the steps of a build run.
 pub(super) struct BuildSandbox<'a> {
     pub(super) context: &'a ClientContext,
     pub(super) job: &'a BuildContext<'a>,
-    /// Place at which each step sees its files.
+    /// Path at which each step sees its files.
     pub(super) directory: &'a Path,
     pub(super) user: String,
     pub(super) runtimes: Option<runtime::RuntimeWrapper>,
@@ -72,7 +75,7 @@ pub(super) struct BuildSandbox<'a> {
 }
 
 impl<'a> BuildSandbox<'a> {
-    /// Makes the user of the build, and gives the sources to it.
+    /// Creates the build user, and makes it the owner of the sources.
     pub(super) async fn new(
         context: &'a ClientContext,
         job: &'a BuildContext<'a>,
@@ -101,7 +104,8 @@ impl<'a> BuildSandbox<'a> {
         build_caches::home(self.job.group)
     }
 
-    /// Runs a command among `files` until it ends. Returns the exact versions of the tools.
+    /// Runs a command to completion in the directory `files`. Returns the exact versions of the
+    /// tools.
     pub(super) async fn run(
         &self,
         step: BuildStep,
@@ -134,11 +138,13 @@ impl<'a> BuildSandbox<'a> {
         Ok(versions)
     }
 
-    /// Returns the settings of a step that sees the finished build, and can neither write there nor reach a network.
+    /// Returns the settings of a step that sees the finished build, and can neither write there nor
+    /// reach a network.
     pub(super) fn read_only_settings(&self) -> Vec<String> {
         let extra = [
             "PrivateNetwork=yes".to_owned(),
-            // This also holds where systemd may not make a network namespace. asyncio needs a pair of sockets.
+            // This also holds where systemd may not make a network namespace. asyncio needs a pair
+            // of sockets.
             "RestrictAddressFamilies=AF_UNIX".to_owned(),
             "Environment=HOME=/tmp".to_owned(),
             format!(
@@ -155,7 +161,8 @@ impl<'a> BuildSandbox<'a> {
             .collect()
     }
 
-    /// Returns the user and the directory of each step, and hides the daemon from it.
+    /// Returns the settings for the user and working directory of each step, and those that hide
+    /// the daemon from it.
     fn confinement(&self) -> [String; 4] {
         [
             format!("User={}", self.user),
@@ -171,15 +178,18 @@ impl<'a> BuildSandbox<'a> {
         [
             format!("CacheDirectory={CACHE_DIRECTORY}/{}", self.job.group),
             format!("Environment=HOME={}", home.display()),
-            // Before version 19, Java takes the home from the user's entry, which has none. Maven and Gradle write there.
+            // Before version 19, Java takes the home from the user's entry, which has none. Maven
+            // and Gradle write there.
             format!("Environment=JAVA_TOOL_OPTIONS=-Duser.home={}", home.display()),
-            // Python then writes bytecode that stays valid on other servers, where the files have other times.
+            // Python then writes bytecode that stays valid on other servers, where the files have
+            // other times.
             format!("Environment=SOURCE_DATE_EPOCH={}", unix_time().as_secs()),
             format!("BindPaths={}:{directory}", files.display()),
         ]
     }
 
-    /// Gives files to the user. Nobody else could reach them so far, so no link can take the place of a directory meanwhile.
+    /// Makes the build user the owner of `files`. No other user can reach them yet, so nobody can
+    /// swap a directory for a link meanwhile.
     pub(super) fn chown(&self, files: &Path) -> Result<(), CommandError> {
         let output =
             Command::new("chown").args(["-hR", &format!("{}:", self.user)]).arg(files).output();
@@ -189,7 +199,8 @@ impl<'a> BuildSandbox<'a> {
     }
 }
 
-/// Returns the directory to release, with a `baton.toml` in it. `definition` is the text of that in the repository.
+/// Returns the directory to release, and adds a `baton.toml` to it if there is none. `definition`
+/// is the text of the repository's `baton.toml`.
 pub(super) fn prepare_output(
     checkout: &Path,
     inside: Option<&SafePath>,

@@ -1,5 +1,6 @@
 //! Caches that compilers write among a project's files. Each build has a new copy of the sources,
-//! so baton moves these caches in before the build's command, and out again before the release is made.
+//! so baton moves these caches in before the build's command, and out again before the release is
+//! made.
 //!
 //! All of this runs as root, while no process of the build is left, and follows no link.
 
@@ -20,14 +21,15 @@ use super::install_cache::{copy, is_directory, is_inside};
 /// Name of the caches' directory, beside the installation of a group.
 pub(super) const DIRECTORY: &str = "compilers";
 
-/// Entries of that directory. Without the key, a build has the files or was killed.
+/// Entries of `DIRECTORY`. If the key is missing, a build is using the files, or was killed.
 const FILES: &str = "files";
 const KEY: &str = "key";
 
-/// Files that mark the top of a project, each with the caches below that top. `*` is any name.
+/// Files that mark the root of a project, each with the patterns of the caches below that root. `*`
+/// matches any name.
 ///
-/// No whole `.cache` is named: Puppeteer keeps its browser in that of `node_modules`, and Next.js
-/// keeps fetched data in its own, which would give the next build stale pages.
+/// No pattern covers a whole `.cache`: Puppeteer keeps its browser in `node_modules/.cache`, and
+/// Next.js keeps fetched data in its cache, which would give the next build stale pages.
 const CACHES: [(&[&str], &[&str]); 3] = [
     (
         &["package.json"],
@@ -56,15 +58,16 @@ const DEPTH_MAX: usize = 4;
 pub(super) struct CompilerCaches {
     directory: PathBuf,
     checkout: PathBuf,
-    /// Tops of the projects in the checkout, each with a pattern of its caches.
+    /// Project roots in the checkout, each with a pattern of its caches.
     patterns: Vec<(PathBuf, &'static str)>,
-    /// Paths like those of a cache that are part of the sources or the installation.
+    /// Paths that match a pattern, but belong to the sources or the installation.
     preexisting: Vec<PathBuf>,
     key: String,
 }
 
 impl CompilerCaches {
-    /// Looks at the sources, before the installed files join them. `install_dir` has the group's installation.
+    /// Finds the projects in the sources. Call it before the installed files are added.
+    /// `install_dir` holds the group's installation.
     pub(super) fn find(install_dir: &Path, checkout: &Path) -> io::Result<Self> {
         let files = |depth| {
             let mut walk = WalkBuilder::new(checkout);
@@ -89,7 +92,7 @@ impl CompilerCaches {
         Ok(Self { directory, checkout, patterns, preexisting: Vec::new(), key: String::new() })
     }
 
-    /// Moves the caches of the last build among the sources, if that build had the same `key`.
+    /// Moves the caches of the last build into the checkout, if that build had the same `key`.
     pub(super) fn restore(&mut self, key: &str) -> io::Result<()> {
         // webpack trusts the version of a package, so a changed patch would ship the old code.
         let patches = self.patterns.iter().map(|(top, _)| self.checkout.join(top).join("patches"));
@@ -103,7 +106,7 @@ impl CompilerCaches {
         if fs::read_to_string(&key_file).is_ok_and(|stored| stored == key) {
             remove(&key_file)?;
             for cache in self.caches_in(&files) {
-                // A command may take an existing `node_modules` for an installation.
+                // A command may mistake an existing `node_modules` for a complete installation.
                 let lacks_modules = cache.ancestors().any(|parent| {
                     parent.ends_with("node_modules") && !is_directory(&self.checkout.join(parent))
                 });
@@ -129,11 +132,12 @@ impl CompilerCaches {
             // A compiler would trust a file that a power cut has left incomplete.
             .and_then(|()| kernel::sync_file_system(&File::open(&files)?))
             .and_then(|()| FileAccess::Private.write(self.directory.join(KEY), &self.key));
-        // A cache may hold secrets of the build, so it also stays out of the release if it cannot be kept.
+        // A cache may hold secrets of the build, so it also stays out of the release if it cannot
+        // be kept.
         caches.iter().try_for_each(|cache| remove(self.checkout.join(cache))).and(saved)
     }
 
-    /// Returns the paths of the caches below `root` to which no link leads.
+    /// Returns the paths of the caches below `root`, without following links.
     fn caches_in(&self, root: &Path) -> Vec<PathBuf> {
         let mut caches = Vec::new();
         for (top, pattern) in self.patterns.iter().filter(|(top, _)| is_inside(root, top)) {
@@ -169,7 +173,8 @@ pub(super) fn discard(install_dir: &Path) -> io::Result<()> {
     super::install_cache::discard(install_dir, &install_dir.join(DIRECTORY))
 }
 
-/// Gives `to` a path of `from`, unless a file or a link is in its way. `from` may keep a copy.
+/// Moves `path` from the tree `from` into the tree `to`, unless a file or link blocks it. Across
+/// file systems, `from` keeps a copy.
 fn transfer(from: &Path, to: &Path, path: &Path) -> io::Result<()> {
     let (owner, mut parent) = (to.metadata()?, to.to_owned());
     for name in path.parent().into_iter().flatten() {

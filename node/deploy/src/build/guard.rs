@@ -1,5 +1,5 @@
-//! Process that stops a build and deletes its files when the command that has started it ends, in whatever way. A build may have
-//! written its secrets into these files.
+//! A watchdog process that stops a build and deletes its files when the command that started the
+//! build ends, even if it is killed. The build may have written secrets into these files.
 
 use std::fmt::Display;
 use std::fs::{File, TryLockError};
@@ -15,17 +15,21 @@ use baton_api::systemctl::systemctl;
 use baton_files::access::FileAccess;
 use baton_service::systemd::environment;
 
-/// Script of the guard. At the first line or the end of its input, it stops the unit `$0`, deletes the variables in `$2` if nobody has
-/// taken them and the secrets in `$3`, and closes its outputs. At the end of its input, it deletes the files in `$1`.
+/// Script of the guard process.
+///
+/// After the first line of input, or at end of input, it stops the unit `$0`, deletes the variables
+/// file `$2` if it still exists, deletes the secrets in `$3`, and closes its outputs. At end of
+/// input, it deletes the files in `$1`.
 const SCRIPT: &str = r#"trap '' HUP INT TERM PIPE; read -r ended; systemctl stop "$0"; systemctl reset-failed "$0"; rm -rf -- "$2" "$3"
 exec >/dev/null 2>&1; read -r never; rm -rf -- "$1""#;
 
-/// Returns the unit of a group's builds. No group has an @ in its name, so no service has this unit.
+/// Returns the unit of a group's builds. No group has an @ in its name, so no service has this
+/// unit.
 pub(super) fn unit_name(group: &impl Display) -> String {
     format!("baton-build@{group}.service")
 }
 
-/// Returns the directory in memory with the files that an engine gets for a build.
+/// Returns the in-memory directory with the files that a container engine gets for a build.
 pub(super) fn engine_input_dir(group: &GroupName) -> PathBuf {
     environment::build_env_file(group.as_str()).with_extension("files")
 }
@@ -58,7 +62,8 @@ impl BuildGuard {
             },
             TryLockError::Error(error) => CommandError::error(format!("{path}: {error}")),
         })?;
-        // An earlier command may have been killed together with its guard. These fail if there is no such unit.
+        // An earlier command may have been killed together with its guard. These fail if there is
+        // no such unit.
         let _ = systemctl(&["stop", unit]).and_then(|()| systemctl(&["reset-failed", unit]));
         let guard = Command::new("sh")
             .args(["-c", SCRIPT, unit])
@@ -78,7 +83,8 @@ impl BuildGuard {
 
     /// Returns once no process of the build is left. Its files stay until the guard is dropped.
     pub(super) async fn stop_build(&mut self) {
-        // These fail only if somebody has killed the guard. The command of the build has ended in any case.
+        // These fail only if somebody has killed the guard. The command of the build has ended in
+        // any case.
         if let Some((input, errors)) = self.0.stdin.as_mut().zip(self.0.stderr.as_mut()) {
             let _ = input.write_all(b"ended\n").await;
             let _ = errors.read_to_end(&mut Vec::new()).await;

@@ -1,6 +1,7 @@
-//! Build of a Dockerfile by the engine of this server.
+//! Builds a Dockerfile with this server's container engine.
 //!
-//! The engine runs as root, so no variable of the group enters its environment, and the project chooses none of its options.
+//! The engine runs as root, so no variable of the group enters its environment, and the project
+//! chooses none of its options.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +27,8 @@ use baton_service::adopted::changes::local_config;
 use baton_source::dockerfile::Dockerfile;
 use baton_source::{CheckoutDir, temporary_directory};
 
-/// Script around the engine's client. The steps get a control group below that of the unit, which must then have no process itself.
+/// Wraps the engine's client, and moves it into a child cgroup. The build steps get a cgroup below
+/// the unit's, so the unit's cgroup must have no process itself.
 const SCRIPT: [&str; 4] = [
     "/bin/sh",
     "-c",
@@ -43,20 +45,20 @@ const SETTINGS: [&str; 4] = [
     "Environment=BUILDX_NO_DEFAULT_ATTESTATIONS=1",
 ];
 
-/// Images that podman may use, as the administrator has decided.
+/// The admin's policy on which images podman may use.
 const POLICY: &str = "/etc/containers/policy.json";
 
 /// Prefixes by which `FROM` would make podman read a path of the server.
 const FILE_TRANSPORTS: [&str; 8] =
     ["dir", "oci", "oci-archive", "docker-archive", "docker-daemon", "tarball", "sif", "ostree"];
 
-/// Size of that policy, and of a `.dockerignore`.
+/// Size limit for `POLICY` and for a `.dockerignore`.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// First version of Docker whose BuildKit takes a control group for the steps.
 const DOCKER_WITH_LIMITS: u32 = 23;
 
-/// Words by which engines refuse the syntax of a later BuildKit, in small letters.
+/// Lowercase fragments of the errors with which an engine rejects newer BuildKit syntax.
 const UNKNOWN_SYNTAX: [&str; 5] = [
     "unknown flag: ",
     "unknown instruction: ",
@@ -65,7 +67,7 @@ const UNKNOWN_SYNTAX: [&str; 5] = [
     "secret should have syntax",
 ];
 
-/// Build that this server has agreed to.
+/// A Dockerfile build that has passed this server's checks.
 pub(super) struct ImageBuild<'a> {
     pub(super) engine: ContainerEngine,
     job: &'a BuildContext<'a>,
@@ -76,7 +78,8 @@ pub(super) struct ImageBuild<'a> {
     variables: BTreeMap<String, String>,
 }
 
-/// Returns the real place of a path in the project, unless it is missing or a link leads out.
+/// Canonicalizes a path in the project. Returns `None` if it is missing, or if a link leads out of
+/// the project.
 fn resolve_inside(checkout: &Path, path: &Path) -> Option<PathBuf> {
     let checkout = checkout.canonicalize().ok()?;
     checkout.join(path).canonicalize().ok().filter(|it| it.starts_with(&checkout))
@@ -149,7 +152,8 @@ impl<'a> ImageBuild<'a> {
         Ok(Self { engine, job, recipe, dockerfile, context, variables })
     }
 
-    /// Builds the image, and returns the files of its release. `keys` stand for the values of the variables.
+    /// Builds the image, and returns the files of its release. `keys` identify the values of the
+    /// variables without revealing them.
     pub(super) async fn run(
         &self,
         context: &ClientContext,
@@ -214,7 +218,8 @@ impl<'a> ImageBuild<'a> {
         temp_dir
     }
 
-    /// Fetches the base images again. The engines' own `--pull` would refuse a base that was made on this server.
+    /// Fetches the base images again. The engines' own `--pull` would refuse a base that was made
+    /// on this server.
     async fn pull_bases(
         &self,
         context: &ClientContext,
@@ -244,14 +249,16 @@ impl<'a> ImageBuild<'a> {
             let command_args = Vec::from_iter(command_args.map(str::to_owned));
             if unit::run(context, self.job, settings, &command_args, |_| {}).await.is_err() {
                 context.console.warn(&format!("warning: the image {image} cannot be fetched, so this build takes the copy on this server, which may be old"));
-                // The build needs the name of the unit. This fails if systemd has dropped it already.
+                // The build needs the name of the unit. This fails if systemd has dropped it
+                // already.
                 let _ = systemctl(&["reset-failed", &unit_name(self.job.group)]);
             }
         }
         Ok(())
     }
 
-    /// Names the variables that do not arrive where the Dockerfile or the person expects them.
+    /// Returns warnings about variables that do not arrive where the Dockerfile or the user expects
+    /// them.
     fn variable_warnings(&self) -> Vec<String> {
         let (file, group, secrets) =
             (&self.recipe.dockerfile, self.job.group, self.dockerfile.secrets());
@@ -280,7 +287,8 @@ impl<'a> ImageBuild<'a> {
             .collect()
     }
 
-    /// Writes the files that the engine reads, and returns its options. The guard deletes them.
+    /// Writes the files that the engine reads, and returns the engine's options. The guard deletes
+    /// these files.
     fn options(
         &self,
         keys: &BTreeMap<String, KeyId>,
@@ -298,7 +306,7 @@ impl<'a> ImageBuild<'a> {
         let put = |path: PathBuf, text: &str| {
             FileAccess::Private.write(&path, text).map(|()| path.display().to_string())
         };
-        // These keys are random, so the image's history allows no guess of a value.
+        // The keys are random, so nobody can guess a value from the image's history.
         let mark =
             format!("baton-{:.16}", blake3::hash(&serde_json::to_vec(keys)?).to_hex().as_str());
         let dockerfile = put(
@@ -346,14 +354,16 @@ impl<'a> ImageBuild<'a> {
                 .chain(listed)
                 .filter_map(|(name, value)| Some(format!("--build-arg={name}={}", value?))),
         );
-        // This comes last, so that no project can name the directories that another group keeps between builds.
+        // This comes last, so that no project can name the directories that another group keeps
+        // between builds.
         let cache_namespace =
             format!("--build-arg=BUILDKIT_CACHE_MOUNT_NS=baton-{}", layers.generation());
         command_args.extend((engine == ContainerEngine::Docker).then_some(cache_namespace));
         Ok(command_args)
     }
 
-    /// Returns the patterns of the files that stay out of the context, by Docker's order and then podman's.
+    /// Returns the patterns of the files to leave out of the context. Looks for Docker's ignore
+    /// files first, and then for podman's.
     fn ignore_patterns(&self) -> io::Result<String> {
         let specific = PathBuf::from(format!("{}.dockerignore", self.recipe.dockerfile));
         let paths =
@@ -403,7 +413,8 @@ impl<'a> ImageBuild<'a> {
     }
 }
 
-/// Makes a home in `directory`, and returns the settings with which an engine finds no login to a registry.
+/// Makes a home in `directory`, and returns the settings with which an engine finds no login to a
+/// registry.
 fn without_logins(directory: &Path) -> io::Result<[String; 2]> {
     let home = directory.join("home");
     let logins = home.join("auth.json");
@@ -414,7 +425,7 @@ fn without_logins(directory: &Path) -> io::Result<[String; 2]> {
         .map(|(name, path)| format!("Environment={name}={}", path.display())))
 }
 
-/// Returns the policy of the server, without the images that lie in its files.
+/// Returns the server's image policy, extended to reject images from local files.
 fn policy() -> io::Result<String> {
     let text = text_file::read(Path::new(POLICY), FILE_BYTES_MAX)
         .map_err(|error| io::Error::other(format!("{POLICY}: {error}")))?;

@@ -1,7 +1,8 @@
-//! Question to the framework of a finished build for its real settings.
+//! Queries the framework of a finished build for its effective settings.
 //!
-//! These depend on the variables of the service, which no build gets. So the question runs without a network, and can write no file
-//! that outlasts it: only its answer leaves, with the secrets hidden. So it can also run while root packs the files.
+//! The settings depend on the variables of the service, which no build gets. So the query runs
+//! without a network, and can write no lasting file. Only its output leaves the sandbox, with the
+//! secrets masked. That also lets it run while root packs the files.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -25,10 +26,10 @@ use crate::checks::django::{self, DjangoSettings, TargetGroup};
 /// Time for the settings to load.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Question that is ready to be asked.
+/// A query that is ready to run.
 pub(crate) struct SettingsInspection {
     command: tokio::process::Command,
-    /// File without a name, from which the command's unit reads the variables.
+    /// Unlinked file from which the command's unit reads the variables.
     _variables: Option<File>,
     secrets: SecretRedactor,
     spec: ServiceSpec,
@@ -39,7 +40,8 @@ pub(crate) struct SettingsInspection {
 }
 
 impl SettingsInspection {
-    /// Returns the question for a finished build, if its framework has one.
+    /// Prepares the query for a finished build. Returns `None` if its framework has none, or if it
+    /// cannot run here.
     pub(super) async fn for_build(sandbox: &BuildSandbox<'_>, spec: &ServiceSpec) -> Option<Self> {
         let args = django::query_command(spec, sandbox.job.checkout)?;
         prepare(sandbox, spec, &args)
@@ -48,7 +50,8 @@ impl SettingsInspection {
             .ok()
     }
 
-    /// Warns of settings that do not fit the group. It refuses nothing, because the service may get further settings on its server.
+    /// Warns of settings that do not fit the group. It refuses nothing, because the service may get
+    /// further settings on its server.
     pub(crate) async fn run(mut self, context: &ClientContext) {
         match unit::output(&mut self.command).await.and_then(|output| self.problems(&output)) {
             Ok(problems) => problems

@@ -1,4 +1,5 @@
-//! First step of a build by a command: the runtimes, and `build.install`. It is left out while nothing that it can see has changed.
+//! The first step of a command build: installs the runtimes, and runs `build.install`. The step is
+//! skipped if none of its inputs has changed.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,7 +19,8 @@ use baton_files::access::FileAccess;
 use baton_files::remove;
 use baton_host::user;
 
-/// Places that change with the programs and libraries of the system, against which extensions are compiled.
+/// Paths that change with the system's binaries and libraries, against which extensions are
+/// compiled.
 const SYSTEM_PATHS: [&str; 6] = [
     "/var/lib/dpkg/status",
     "/var/lib/rpm/rpmdb.sqlite",
@@ -28,7 +30,8 @@ const SYSTEM_PATHS: [&str; 6] = [
     "/usr/local/bin",
 ];
 
-/// Puts the runtimes, the dependencies and the compilers' caches among the sources, if the build has any. `variables` changes with their values.
+/// Adds the runtimes, dependencies and compiler caches to the checkout, if the build has any.
+/// `variables` is a text that changes whenever a build variable does.
 pub(super) async fn provide(
     sandbox: &BuildSandbox<'_>,
     install: Option<&InstallStep>,
@@ -51,7 +54,7 @@ pub(super) async fn provide(
         }
         cache.clear().and_then(|()| home.commit()).map_err(cache_error)?;
     } else {
-        // If the home does not come back now, it does in the next build.
+        // If this rollback of the home fails, the next build repeats it.
         key = ensure_installed(sandbox, &cache, install, variables)
             .await
             .inspect_err(|_| drop(home.roll_back()))?;
@@ -67,7 +70,8 @@ pub(super) async fn provide(
                 .map_err(cache_error)?,
         );
     }
-    // Compilers miss some changes: a variable that a plugin has put into the code, or a patched dependency of the same version.
+    // Compilers miss some changes: a variable that a plugin has put into the code, or a patched
+    // dependency of the same version.
     caches
         .restore(&format!("{:?}", (key, command, variables, owner, sandbox.directory)))
         .map_err(cache_error)?;
@@ -79,7 +83,8 @@ fn cache_error(error: io::Error) -> CommandError {
     runtime::with_advice(failed, &Default::default())
 }
 
-/// Installs the runtimes and the dependencies, unless they are `cache`. Returns the hash of their inputs.
+/// Installs the runtimes and dependencies, unless `cache` has them already. Returns the hash of
+/// their inputs.
 async fn ensure_installed(
     sandbox: &BuildSandbox<'_>,
     cache: &InstallCache,
@@ -144,7 +149,8 @@ async fn ensure_installed(
     remove::tree(&new).map(|()| key()).map_err(cache_error)
 }
 
-/// Returns the paths of `install_from` that the project has, with the links on their way, and the targets of these within it.
+/// Returns the existing paths of `install_from`, the links on the way to them, and the targets of
+/// those links inside the project.
 fn inputs(checkout: &Path, install: &InstallStep) -> Result<Vec<String>, CommandError> {
     let all = Vec::from_iter(install.from.iter().map(|it| it.as_str().to_owned()));
     let top = checkout.canonicalize().map_err(CommandError::error)?;

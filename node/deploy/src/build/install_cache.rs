@@ -1,8 +1,11 @@
-//! Runtimes and dependencies that stay on a server from one build of a group to the next.
+//! Caches the installed runtimes and dependencies of a group from one build to the next.
 //!
-//! The *original* is the directory in which they were installed, and no build sees it again. Each build borrows a *spare* copy by a
-//! few renames. Whatever a build has added, changed or deleted there is undone from the original, so the next one begins as after
-//! a new installation. All other files keep their stamps, and packing therefore does not read them.
+//! The *original* is the directory in which they were installed. No build sees it again. Instead,
+//! each build borrows a *spare* copy, which takes only a few renames. Whatever a build adds,
+//! changes or deletes there is restored from the original, so the next build starts as after a
+//! fresh installation. All other files keep their stamps, so packing does not read them again.
+//!
+//! A *top* is a file or directory that is moved as a whole, such as `node_modules`.
 //!
 //! All of this runs as root, while no process of the build is left, and follows no link.
 
@@ -25,17 +28,18 @@ use baton_files::remove::tree as remove;
 use baton_files::stamp::FileStamp;
 use baton_host::{clock, kernel};
 
-/// Entries of the directory of a group.
+/// Names of the entries in a group's cache directory.
 const ORIGINAL: &str = "original";
 const KEY: &str = "key";
 const SPARE: &str = "spare";
 const MARKS: &str = "marks";
 const TRASH: &str = "trash";
 
-/// Paths for one call of `cp`.
+/// Number of paths in one call of `cp`.
 const COPY_BATCH_SIZE: usize = 256;
 
-/// State in which an entry was copied from the original.
+/// State of an entry right after it was copied from the original. A different state means that a
+/// build has changed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum EntryState {
     Directory { mode: u32 },
@@ -52,20 +56,20 @@ impl EntryState {
     }
 }
 
-/// Marks of a *top* and of all entries below it, by their paths in the project. A top moves as a whole, such as `node_modules`.
+/// States of a top and of all entries below it, by their paths in the project.
 type EntryStates = HashMap<OsString, EntryState>;
 
-/// Directory with what is installed for one group. Only root can enter it.
+/// The cache directory of one group. Only root can enter it.
 pub(super) struct InstallCache(pub PathBuf);
 
-/// Spare copy while a build has it.
+/// The spare copy, while a build has borrowed it.
 pub(super) struct InstallLoan {
     spare: PathBuf,
     checkout: PathBuf,
     tops: BTreeMap<OsString, EntryStates>,
 }
 
-/// Returns the directory of a group, and makes it if necessary.
+/// Returns the cache directory of a group, and creates it if necessary.
 pub(super) fn ensure_directory(group: &GroupName) -> io::Result<PathBuf> {
     let directory = Path::new(INSTALLED_TOOLS_DIR).join(group.as_str());
     FileAccess::Private.ensure_directory(INSTALLED_TOOLS_DIR)?;
@@ -73,12 +77,14 @@ pub(super) fn ensure_directory(group: &GroupName) -> io::Result<PathBuf> {
 }
 
 impl InstallCache {
-    /// Returns whether the original is whole, and was made from the inputs that `key` stands for.
+    /// Returns whether the original is complete, and was made from the inputs that `key`
+    /// identifies.
     pub(super) fn has(&self, key: &str) -> bool {
         fs::read_to_string(self.0.join(KEY)).is_ok_and(|it| it == self.with_count(key))
     }
 
-    /// Adds the number of the original's entries to a key. A person or a cleanup by age may have deleted some.
+    /// Appends the number of the original's entries to a key, because an admin or an age-based
+    /// cleanup may have deleted some.
     fn with_count(&self, key: &str) -> String {
         let counts = parallel::walk_breadth_first(self.0.join(ORIGINAL), |directory| {
             let mut entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
@@ -94,7 +100,7 @@ impl InstallCache {
         [MARKS, SPARE].iter().try_for_each(|name| remove(self.0.join(name)))
     }
 
-    /// Makes the next build install anew.
+    /// Forces the next build to install again.
     pub(super) fn invalidate(&self) -> io::Result<()> {
         remove(self.0.join(KEY))
     }
@@ -104,7 +110,8 @@ impl InstallCache {
         [KEY, MARKS, SPARE, ORIGINAL].iter().try_for_each(|name| remove(self.0.join(name)))
     }
 
-    /// Makes the directory of a finished installation the original, after [`Self::drop_spare`].
+    /// Stores the finished installation in `installation` as the original. Call
+    /// [`Self::drop_spare`] first.
     pub(super) fn put(&self, installation: &Path, key: &str) -> io::Result<()> {
         remove(self.0.join(KEY))?;
         fs::File::open(&self.0)?.sync_all()?;
@@ -121,7 +128,7 @@ impl InstallCache {
         let stored = stored.and_then(|bytes| {
             codec::decode_large::<(BootId, BTreeMap<OsString, EntryStates>)>(&bytes).ok()
         });
-        // The spare copy is never synced.
+        // The spare copy is never synced to disk, so it cannot be trusted after a reboot.
         let mut earlier = stored
             .filter(|(stored_boot, _)| *stored_boot == boot)
             .map(|(_, it)| it)
@@ -156,7 +163,8 @@ impl InstallLoan {
         self.spare.join(blake3::hash(top.as_encoded_bytes()).to_hex().as_str())
     }
 
-    /// Keeps a top for the next build, without anything that this one has written. `directory` has it in the place of the checkout.
+    /// Moves a top from `directory` back into the spare copy, without anything that this build has
+    /// written. `directory` is the checkout, or the tree to which the top has moved.
     pub(super) fn take_back(&self, top: &OsStr, directory: &Path) -> io::Result<()> {
         let Some(marks) = self.tops.get(top).filter(|_| is_inside(directory, top)) else {
             return Ok(());
@@ -168,7 +176,8 @@ impl InstallLoan {
         fs::rename(directory.join(top), self.spare_path(top))
     }
 
-    /// Takes back all tops that the checkout still has, and stores their marks. Without this, the next build copies more.
+    /// Takes back all tops that are still in the checkout, and stores their states. If this is
+    /// skipped, the next build only copies more.
     pub(super) fn end(&self) -> io::Result<()> {
         let marks = codec::encode(&(clock::boot_id()?, &self.tops));
         FileAccess::Private.write(self.spare.with_file_name(MARKS), marks)?;
@@ -176,7 +185,7 @@ impl InstallLoan {
     }
 }
 
-/// Returns whether the way to the parent of `path` in `directory` has no link.
+/// Returns whether all parents of `path` below `directory` are real directories, and not links.
 pub(super) fn is_inside(directory: &Path, path: impl AsRef<Path>) -> bool {
     path.as_ref().ancestors().skip(1).all(|it| is_directory(&directory.join(it)))
 }
@@ -185,10 +194,11 @@ pub(super) fn is_directory(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|it| it.is_dir())
 }
 
-/// Returns the highest entries of the original that are not directories in both.
+/// Returns the outermost entries of the original that are not directories in both the original and
+/// the checkout.
 fn tops(original: &Path, checkout: &Path) -> io::Result<Vec<OsString>> {
     walk(original, OsStr::new(""), |path, metadata| {
-        // Stale packages of a laptop would hide those of the lock file.
+        // Stale packages from a laptop would hide those of the lock file.
         let is_shared = metadata.is_dir()
             && !Path::new(path).ends_with("node_modules")
             && is_directory(&checkout.join(path));
@@ -196,7 +206,7 @@ fn tops(original: &Path, checkout: &Path) -> io::Result<Vec<OsString>> {
     })
 }
 
-/// Deletes the entries of a top that differ from their marks, and returns the others.
+/// Deletes the entries of a top that differ from their recorded state, and returns the intact ones.
 fn prune(directory: &Path, top: &OsStr, marks: &EntryStates) -> io::Result<Vec<OsString>> {
     walk(directory, top, |path, metadata| {
         match marks.get(path) == Some(&EntryState::from_metadata(metadata)) {
@@ -206,7 +216,7 @@ fn prune(directory: &Path, top: &OsStr, marks: &EntryStates) -> io::Result<Vec<O
     })
 }
 
-/// Returns the highest entries of a top that are not `intact`.
+/// Returns the outermost entries of a top that are not `intact`.
 fn missing(top: &OsStr, marks: &EntryStates, intact: Vec<OsString>) -> Vec<OsString> {
     if intact.is_empty() {
         return vec![top.to_owned()];
@@ -220,7 +230,8 @@ fn missing(top: &OsStr, marks: &EntryStates, intact: Vec<OsString>) -> Vec<OsStr
     marks.keys().filter(|it| !intact.contains(*it) && has_parent(it)).cloned().collect()
 }
 
-/// Visits `top`, if it exists, on several threads. `visit` returns its result for an entry, and whether to go on below it.
+/// Walks `top`, if it exists, on several threads. `visit` returns its result for an entry, and
+/// whether to descend into it.
 fn walk<T: Send>(
     directory: &Path,
     top: &OsStr,
@@ -245,7 +256,8 @@ fn walk<T: Send>(
     Ok(results.into_iter().flatten().collect())
 }
 
-/// Copies paths from one directory to the same places in another, with their owners, modes and times.
+/// Copies `paths` from one directory to the same relative paths in another, with their owners,
+/// modes and times.
 pub(super) fn copy(from: &Path, to: &Path, paths: &[impl AsRef<OsStr>]) -> io::Result<()> {
     for batch in paths.chunks(COPY_BATCH_SIZE) {
         let mut cp = Command::new("cp");
@@ -266,7 +278,8 @@ pub(super) fn copy(from: &Path, to: &Path, paths: &[impl AsRef<OsStr>]) -> io::R
     Ok(())
 }
 
-/// Removes whatever is at a path in one step, by way of a group's directory. A tool would trust the rest of an interrupted deletion.
+/// Removes `path` atomically, by first moving it to the trash in the group's `directory`. A tool
+/// would trust what an interrupted deletion leaves behind.
 pub(super) fn discard(directory: &Path, path: &Path) -> io::Result<()> {
     let trash = directory.join(TRASH);
     remove(&trash)?;

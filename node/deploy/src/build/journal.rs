@@ -1,4 +1,5 @@
-//! Copy of a build's output in the journal, for `baton logs`. The command writes it, and not the build, because it hides the secrets.
+//! Copies a build's output to the systemd journal, for `baton logs`. The deploy command writes the
+//! copy, and not the build, because the command masks the secrets.
 
 use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
@@ -11,7 +12,7 @@ use baton_service::output::build_log_unit;
 pub(super) struct JournalWriter(Option<Child>);
 
 impl JournalWriter {
-    /// Begins the copy. A build goes on without one, as its command prints each line.
+    /// Starts the writer. A failure is ignored, because the command also prints each line.
     pub(super) fn open(group: &GroupName) -> Self {
         let mut command = Command::new("systemd-run");
         command.args([
@@ -24,7 +25,6 @@ impl JournalWriter {
         Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok())
     }
 
-    /// Adds a line.
     pub(super) fn write(&self, line: &str) {
         if let Some(mut input) = self.0.as_ref().and_then(|it| it.stdin.as_ref()) {
             let _ = writeln!(input, "{line}");

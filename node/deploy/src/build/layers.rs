@@ -1,7 +1,9 @@
-//! Layers that the builds of a group leave in an engine, and their removal once no build uses them. Those of others stay.
+//! Tracks the image layers that a group's builds leave in a container engine, and removes them once
+//! no build uses them. All other layers stay.
 //!
-//! In podman, each layer is an image with the group's label. Docker's cache has no labels, so a file lists the entries that have appeared
-//! during the group's builds. Either engine keeps a layer that another one builds on.
+//! In podman, each layer is an image with the group's label. Docker's cache has no labels, so a
+//! file lists the entries that appeared during the group's builds. Both engines keep a layer that
+//! another layer builds on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -17,13 +19,14 @@ use baton_files::access::FileAccess;
 use baton_files::engine::ContainerEngine;
 use baton_files::file::replace_private;
 
-/// Place of each group's list and scratch files, beside the caches of builds by a command. No group has a + in its name.
+/// Holds each group's list of cache entries and its scratch files, beside the caches of command
+/// builds. No group has a + in its name.
 const DIRECTORY: &str = "/var/cache/baton/+images";
 
-/// Builds for which an unused entry stays in Docker's cache. Docker records no use of a stage that it can skip as a whole.
+/// Number of builds after which an unused entry is removed from Docker's cache. Docker records no
+/// use of a stage that it skips entirely.
 const IDLE_BUILDS_MAX: u32 = 5;
 
-/// Entries that one command removes.
 const REMOVE_BATCH_MAX: usize = 1000;
 
 /// Layers of one group, during a build.
@@ -31,14 +34,14 @@ pub(super) struct ImageLayers {
     engine: ContainerEngine,
     group: GroupName,
     started: Timestamp,
-    /// Part of each key in Docker's cache, which a successful clean build replaces. Otherwise groups would share
-    /// their layers, and a reverted commit would bring back those from before a clean build.
+    /// Part of each key in Docker's cache. A successful clean build replaces it. Without it, groups
+    /// would share their layers, and a reverted commit would bring back the layers from before a
+    /// clean build.
     generation: blake3::Hash,
-    /// Beginnings of the ids that podman has printed.
+    /// Id prefixes of the layers that podman has printed during this build.
     used: BTreeSet<String>,
 }
 
-/// Entry of Docker's cache.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct DockerCacheEntry {
@@ -48,7 +51,7 @@ struct DockerCacheEntry {
     last_used_at: String,
 }
 
-/// Line of the list.
+/// A Docker cache entry in the group's list.
 #[derive(Debug, Serialize, Deserialize)]
 struct TrackedEntry {
     last_used_at: String,
@@ -69,8 +72,8 @@ impl ImageLayers {
         Self { engine, group: group.clone(), started, generation, used: BTreeSet::new() }
     }
 
-    /// Returns the entries of the scratch directory. If an admin has linked or mounted another disk there, that may have other files,
-    /// so only the names that the engines choose count.
+    /// Returns the entries of the scratch directory. If an admin has linked or mounted another disk
+    /// there, it may hold unrelated files, so only entries with an engine's prefix are returned.
     pub(super) fn scratch_entries(group: &GroupName) -> Vec<PathBuf> {
         let scratch = Self::scratch_dir(group);
         let mount_of = |path: &Path| baton_files::mount::id(&std::fs::File::open(path).ok()?).ok();
@@ -88,7 +91,8 @@ impl ImageLayers {
             .collect()
     }
 
-    /// Begins a build, after it has removed what an interrupted one has left. A clean build also gets empty cache mounts.
+    /// Prepares for a build, and removes what an interrupted build has left. A clean build also
+    /// gets empty cache mounts.
     pub(super) async fn open(
         engine: ContainerEngine,
         group: &GroupName,
@@ -126,7 +130,7 @@ impl ImageLayers {
         format!("{:.16}", self.generation.to_hex().as_str())
     }
 
-    /// Lets later builds use the layers of this one, and no earlier generation.
+    /// Lets later builds use the layers of this build, and none from an earlier generation.
     pub(super) fn store_generation(&self) -> Result<(), CommandError> {
         let file = Self::generation_file(&self.group);
         replace_private(&file, &self.generation.to_string())
@@ -146,7 +150,7 @@ impl ImageLayers {
         PathBuf::from(DIRECTORY).join(group.as_str())
     }
 
-    /// Returns the instruction that makes the layers of a stage the group's own.
+    /// Returns the Dockerfile instruction that ties the layers of a stage to this group.
     pub(super) fn first_instruction(&self) -> String {
         match self.engine {
             ContainerEngine::Docker => format!("ARG BATON_CACHE={}", self.generation()),
@@ -158,7 +162,7 @@ impl ImageLayers {
         format!("baton.build={}", self.group)
     }
 
-    /// Takes a line of the build's output.
+    /// Records the layer id in a line of the build's output, if there is one.
     pub(super) fn record_line(&mut self, line: &str) {
         let is_id = |word: &&str| {
             (11..=64).contains(&word.len()) && word.bytes().all(|it| it.is_ascii_hexdigit())
@@ -170,7 +174,8 @@ impl ImageLayers {
         }
     }
 
-    /// Takes the `tag` from the image. After a build that `succeeded`, removes the layers that are no longer used.
+    /// Removes the `tag` from the image. If the build has succeeded, also removes the layers that
+    /// are no longer used.
     pub(super) async fn close(&self, tag: &str, succeeded: bool) -> Result<(), String> {
         // These fail if the build has made no image. `rmi` would also remove podman's cache.
         let _ = match self.engine {
@@ -217,7 +222,7 @@ impl ImageLayers {
         PathBuf::from(DIRECTORY).join(format!("{group}@docker.json"))
     }
 
-    /// Returns the list of a group, its generation and its scratch directory.
+    /// Returns the paths of a group's entry list, generation file and scratch directory.
     pub(super) fn paths(group: &GroupName) -> [PathBuf; 3] {
         [Self::list_file(group), Self::generation_file(group), Self::scratch_dir(group)]
     }
@@ -253,7 +258,7 @@ impl ImageLayers {
                         && candidate.id.starts_with(image.trim_start_matches("sha256:"))
                 })
             {
-                // One that stays only keeps its layer.
+                // If this fails, the container only keeps its layer from being removed.
                 let _ = self.engine.query(&["rm", "--force", id]).await;
             }
         }
@@ -271,7 +276,7 @@ impl ImageLayers {
             ["rmi"].into_iter().chain(unused.map(|it| it.id.as_str()).take(REMOVE_BATCH_MAX)),
         );
         if args.len() > 1 {
-            // This fails for each layer of a release, and removes the others.
+            // This fails for layers that a release uses, but still removes the others.
             let _ = self.engine.query(&args).await;
         }
         Ok(())
@@ -295,7 +300,7 @@ impl ImageLayers {
     }
 }
 
-/// Returns the list after a build that has `started` at a time.
+/// Returns the updated list of tracked entries, after a build that started at `started`.
 fn age_entries(
     known: &BTreeMap<String, TrackedEntry>,
     entries: Vec<DockerCacheEntry>,

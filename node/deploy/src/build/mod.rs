@@ -1,14 +1,22 @@
-//! Builds of releases. If the `baton.toml` of a repository, or of a directory with `--build`, has a `[build]`, it runs before the files become a release.
+//! Builds of releases. If the `baton.toml` of a repository, or of a directory with `--build`, has a
+//! `[build]`, it runs before the files become a release.
 //!
-//! The files are then those of a stranger. Root reads them next, and must not follow a link out of them.
+//! The output of a build is untrusted. Root reads it next, and must not follow a link that leads
+//! out of it.
 //!
-//! * `sources`: the hash of the files before the build; `earlier`: files of another release that make it needless
-//! * `command`, `image`: the two kinds of builds; `layers`: removes what an engine no longer needs
-//! * `needs`: asks the servers beforehand; `runtime`: installs those of `[runtime]`
-//! * `install`: the step for runtimes and dependencies; `installed`: keeps its result for later builds
-//! * `compiler_caches`: keeps those among the sources; `cache_limit`: bounds all caches; `clean_home`: hides them from a clean build
-//! * `inspection`: asks the framework of a finished build for its settings
-//! * `unit`: runs either kind, within limits; `guard`: cleans up after it; `taint`: forgets what a revoked key has left
+//! - `sources` hashes the files before the build. `earlier` reuses the files of another release
+//!   instead of building.
+//! - `command` and `image` are the two kinds of builds. `layers` removes image layers that are no
+//!   longer needed.
+//! - `needs` checks the servers' requirements beforehand. `runtime` installs the tools of
+//!   `[runtime]`.
+//! - `install` installs runtimes and dependencies, and `installed` caches the result for later
+//!   builds.
+//! - `compiler_caches` preserves the caches that compilers write into the source tree.
+//!   `cache_limit` bounds all caches, and `clean_home` hides them from a clean build.
+//! - `inspection` queries the framework of a finished build for its settings.
+//! - `unit` runs a build in a systemd unit with resource limits, and `guard` cleans up after it.
+//! - `taint` discards the caches that a revoked key's builds have left.
 
 mod cache_limit;
 pub mod caches;
@@ -58,7 +66,6 @@ use taint::CacheTaint;
 
 /// Result of the step before packing.
 pub enum BuildOutput {
-    /// Files that are ready to be released.
     Files(Box<BuiltFiles>),
     /// Id of a release that the mesh has already.
     Release(String),
@@ -66,17 +73,17 @@ pub enum BuildOutput {
 
 /// Files that are ready to be released.
 pub struct BuiltFiles {
-    /// Directory with the files.
     pub path: PathBuf,
     /// Version of their release.
     pub version: Option<Version>,
     /// Inputs of the build, if one has made the files.
     pub record: Option<BuildRecord>,
-    /// Question to their framework, which is still to be asked.
+    /// Pending query to the framework for its settings.
     pub(crate) inspection: Option<SettingsInspection>,
-    /// Runtimes and dependencies among the files.
+    /// Runtimes and dependencies that were moved into the files from the cache.
     loan: Option<InstallLoan>,
-    /// Process that deletes the files of the build once this value is gone, also if this command is killed.
+    /// Process that deletes the files of the build once this value is gone, also if this command is
+    /// killed.
     _guard: Option<BuildGuard>,
     /// Directory that has the files, if they are not among the sources.
     _temp_dir: Option<CheckoutDir>,
@@ -231,7 +238,7 @@ pub(crate) async fn earlier_build(
     }
 }
 
-/// Warns of the recipe for uv that `baton new` of 0.5.0 has proposed.
+/// Warns of the unsafe uv recipe that `baton new` proposed in version 0.5.0.
 fn warn_about_uv_export(context: &ClientContext, recipe: &BuildRecipe) {
     let BuildRecipe::Command { command, install, .. } = recipe else { return };
     let commands = install.iter().map(|install| &install.command).chain([command]);
@@ -253,7 +260,8 @@ pub(crate) fn local_publisher(context: &ClientContext) -> Result<Signer, Command
     signer.ok_or_else(|| CommandError::refused(NOT_A_PUBLISHER))
 }
 
-/// Refuses a build that a `key` on another machine may not ask for, or whose release nobody could sign.
+/// Rejects a build that a `key` on another machine may not request, or whose release nobody could
+/// sign.
 fn check_key(
     context: &ClientContext,
     key: Option<&Credential>,
@@ -272,7 +280,8 @@ fn check_key(
     }
 }
 
-/// Refuses a build that would get the variables of another service, and whose release the group would not take.
+/// Refuses a build that would get the variables of another service, and whose release the group
+/// would not take.
 async fn check_service(
     context: &ClientContext,
     group: &GroupName,
@@ -293,7 +302,7 @@ pub(crate) fn hash_sources(source: &ReleaseSource) -> Result<ChunkHash, CommandE
     Ok(sources::hash(&source.path)?.with_definition(&read_definition(source)?.0))
 }
 
-/// Runs a build with the inputs of the `record`, and adds its runtimes there.
+/// Runs a build with the inputs in `record`, and adds the versions of its runtimes to `record`.
 async fn run_recipe(
     context: &ClientContext,
     source: &ReleaseSource,
@@ -315,7 +324,8 @@ async fn run_recipe(
             format!("the variables of {group} have just changed; run the same command again");
         return Err(CommandError { message, exit: Exit::Conflict });
     }
-    // A commit comes from a laptop or a CI system, and systemd would split other text into several variables.
+    // A commit comes from a laptop or a CI system, and systemd would split other text into several
+    // variables.
     let commit = source.origin.as_ref().map(|it| it.commit.as_str());
     let commit =
         commit.filter(|commit| commit.chars().all(|character| character.is_ascii_alphanumeric()));
@@ -402,7 +412,8 @@ async fn run_recipe(
     })
 }
 
-/// Returns the file with the variables of a build, if there are any. It has no name any more, so it vanishes with this process.
+/// Returns the file with the variables of a build, if there are any. The file is unlinked, so it
+/// vanishes with this process.
 async fn take_variables(
     context: &ClientContext,
     group: &GroupName,
@@ -410,7 +421,6 @@ async fn take_variables(
     context.client.build_variables(&group).await?.as_deref().map(open_and_unlink).transpose()
 }
 
-/// Opens a file, and deletes its name.
 fn open_and_unlink(path: &Path) -> Result<File, CommandError> {
     let file = File::open(path).and_then(|file| std::fs::remove_file(path).map(|()| file));
     file.map_err(|error| CommandError::error(format!("{}: {error}", path.display())))
@@ -429,7 +439,8 @@ fn describe_difference(
     }
 }
 
-/// Adds advice to a failure that names a variable which the group has, and which builds do not get.
+/// Adds a hint to an error that mentions a variable which the group has, but does not pass to
+/// builds.
 async fn with_variable_hint(
     context: &ClientContext,
     group: &GroupName,
@@ -454,7 +465,8 @@ async fn with_variable_hint(
     failed
 }
 
-/// Uses a release instead of a build. Hardly any build makes the same files twice, and the files of a version never change.
+/// Uses an existing release instead of building. Builds are rarely reproducible, and the files of a
+/// version must never change.
 async fn reuse(
     context: &ClientContext,
     EarlierBuild { id, service, version, .. }: &EarlierBuild,
@@ -483,7 +495,7 @@ async fn reuse(
     }
 }
 
-/// Refuses a repository that needs a build, for commands that do not build.
+/// For commands that do not build: rejects a repository that has a `[build]`.
 pub fn reject_if_build_needed(source: &ReleaseSource) -> Result<(), CommandError> {
     match read_definition(source)?.1.build {
         None => Ok(()),

@@ -1,4 +1,5 @@
-//! Question to all servers before a build, so that a person learns at once of all that is missing.
+//! Checks the requirements on all servers before a build, so that the user learns of everything
+//! that is missing at once.
 
 use baton_base::id::GroupName;
 use baton_spec::service::{BuildSpec, ServiceFile};
@@ -10,7 +11,8 @@ use baton_api::requirements::RequirementsRequest;
 use baton_service::requirements::detection;
 use baton_service::requirements::missing::RequirementsReport;
 
-/// Refuses a build that would fail here, or whose release some server could not run. The plan for that release has the doubts about those.
+/// Rejects a build that would fail here, or whose release some server could not run. Uncertain
+/// requirements of the release are reported later, by its plan.
 pub(super) async fn check(
     context: &ClientContext,
     group: &GroupName,

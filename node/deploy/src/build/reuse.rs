@@ -1,4 +1,5 @@
-//! Files of an earlier build, for a release that differs from it only in the parts of `baton.toml` that no build depends on.
+//! Reuses the files of an earlier build, if the new release changes only parts of `baton.toml` that
+//! do not affect the build.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -15,8 +16,11 @@ use baton_host::store::copy_release;
 use baton_source::definition::release_tree_path;
 use baton_source::{CheckoutDir, temporary_directory};
 
-/// Returns a copy of the newest of these releases that was built from the same `sources`, with the new `baton.toml`, and its runtimes. Returns `None` if
-/// this server has no such release, or if `baton.toml` is unchanged too: then a person has asked for another build.
+/// Copies the newest of `builds` that was made from the same `sources`, and gives the copy the new
+/// `baton.toml`. Returns the copy and its runtimes.
+///
+/// Returns `None` if this server has no such release. Also returns `None` if `baton.toml` is
+/// unchanged too, because the user has then asked for a rebuild.
 pub(super) async fn copy_matching_build(
     context: &ClientContext,
     builds: impl Iterator<Item = &EarlierBuild>,

@@ -1,4 +1,5 @@
-//! Runtimes of a build, from conda-forge by micromamba. `docs/decisions/0018-runtimes.md` has the reasons.
+//! Installs the runtimes of a build from conda-forge, with micromamba.
+//! `docs/decisions/0018-runtimes.md` has the reasons.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -15,7 +16,7 @@ use baton_api::http_client;
 use baton_files::access::{FileAccess, temporary_file};
 use baton_source::checksum::Checksum;
 
-/// Release of the installer, and its file for each processor with the SHA-256 that its makers publish.
+/// The pinned micromamba release, and its file for each architecture with the published SHA-256.
 const RELEASES: &str = "https://github.com/mamba-org/micromamba-releases/releases/download";
 const VERSION: &str = "2.9.0-0";
 const FILES: [(&str, &str, &str); 2] = [
@@ -31,21 +32,20 @@ const FILES: [(&str, &str, &str); 2] = [
     ),
 ];
 
-/// Variable of builds that has the address of a copy of that file.
+/// Build variable with the URL of a mirror of the micromamba binary.
 const MIRROR_VARIABLE: &str = "MICROMAMBA_URL";
 
-/// Places of an installer that the server has, and of the one that baton fetches.
+/// Paths at which the server may have micromamba already.
 const SYSTEM_INSTALLERS: [&str; 2] = ["/usr/local/bin/micromamba", "/usr/bin/micromamba"];
 const DOWNLOAD_DIRECTORY: &str = "/var/cache/baton-installer";
 
-/// Limits of that download.
 const DOWNLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Line of the script if the installer fails.
+/// Start of the line that `runtime.sh` prints if the installer fails.
 const NOT_INSTALLED: &str = "baton cannot install ";
 
-/// Origin of a tool, with its package there.
+/// The registry from which a tool comes, with its package name there.
 enum PackageSource {
     Conda(&'static str),
     /// npm has each version that a `package.json` can name.
@@ -75,9 +75,9 @@ fn package_source(tool: RuntimeTool, version: &str) -> PackageSource {
 /// Directory in the home of a build, in which the script keeps runtimes.
 pub(super) const CACHE_DIRECTORY: &str = "runtimes";
 
-/// Script that provides the runtimes.
+/// Call of `runtime.sh`, which provides the runtimes and then runs a step.
 pub(super) struct RuntimeWrapper {
-    /// Words that stand before the name of a step and its command.
+    /// Arguments that precede the name of a step and its command.
     pub(super) args: Vec<String>,
     name: String,
 }
@@ -126,7 +126,8 @@ pub(super) async fn wrapper(
     }))
 }
 
-/// Takes the exact version from a line of the script. It prints these before the command can print anything.
+/// Records the exact version of a tool from a line of the script. The script prints these lines
+/// before the build command can print anything.
 pub(super) fn record_version(
     line: &str,
     tools: &BTreeMap<RuntimeTool, String>,
@@ -159,7 +160,6 @@ pub(super) fn with_advice(
     failed
 }
 
-/// Names the versions of a build, if it has any.
 pub(super) fn describe_versions(versions: &BTreeMap<String, String>) -> Option<String> {
     versions
         .iter()
@@ -230,7 +230,8 @@ async fn fetch(address: &str) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Leaves the runtimes in the files of the `release` if they are `shipped`, and otherwise deletes them. The build has ended.
+/// After the build, moves the runtimes into the files of the `release` if they are `shipped`, and
+/// otherwise deletes them.
 pub(super) fn ship_or_delete(
     checkout: &Path,
     release: &Path,

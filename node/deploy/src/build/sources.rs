@@ -1,4 +1,4 @@
-//! Hash of the files that a build gets.
+//! Hashes the source files of a build, so that an earlier build of the same files can be reused.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +13,7 @@ use baton_files::parallel;
 use baton_files::runnable::SERVICE_FILE;
 use baton_files::walk::GIT_DIR;
 
-/// Bits of a mode that count: the kind of the file, and the rights that a release can have.
+/// Mode bits that are hashed: the file type, and the permissions that a release can have.
 const MODE_BITS: u32 = 0o170_755;
 
 /// Hash of the files of a project, without its `baton.toml`.
@@ -27,8 +27,9 @@ impl SourcesHash {
     }
 }
 
-/// Hashes the path, kind, mode and content of everything in a directory. Times and owners differ in each checkout, and do not count.
-/// Unlike packing, this takes any name, because the release may have only the output of the build. Blocks.
+/// Hashes the path, type, mode and content of everything in a directory. Times and owners differ in
+/// each checkout, and are ignored. Unlike packing, this accepts any file name, because the release
+/// may contain only the build's output. Blocks.
 pub(super) fn hash(directory: &Path) -> Result<SourcesHash, CommandError> {
     let mut walk = WalkBuilder::new(directory);
     walk.standard_filters(false)
@@ -49,7 +50,7 @@ pub(super) fn hash(directory: &Path) -> Result<SourcesHash, CommandError> {
 fn hash_one(directory: &Path, path: &Path) -> io::Result<[u8; 32]> {
     let (metadata, mut hasher) = (path.symlink_metadata()?, blake3::Hasher::new());
     hasher.update(&(metadata.mode() & MODE_BITS).to_le_bytes());
-    // No path has a zero byte, so that ends it.
+    // No path contains a zero byte, so it works as a terminator.
     hasher
         .update(path.strip_prefix(directory).unwrap_or(path).as_os_str().as_encoded_bytes())
         .update(&[0]);

@@ -1,4 +1,5 @@
-//! Keys whose builds have written to the caches of a group. Once one is revoked, no later build takes anything from there.
+//! Records which keys have run builds that wrote to a group's caches. Once such a key is revoked,
+//! the caches are tainted, and no later build uses them.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -13,19 +14,21 @@ use baton_files::file::replace_private;
 use baton_host::build_caches;
 use baton_mesh::trust::credential::Credential;
 
-/// Place of one file for each group, beside the caches. It has a line for each key.
+/// Holds one file for each group, with one line for each key.
 pub(super) const DIRECTORY: &str = "/var/cache/baton/+keys";
 
 /// State of the caches during a build.
 pub(super) struct CacheTaint {
     file: PathBuf,
     valid: BTreeSet<String>,
-    /// Whether a revoked key has built here. The cache of an engine stays, so the build must not use it.
+    /// Whether a revoked key has built here. A container engine's cache is not deleted, so the
+    /// build must not use it.
     pub(super) is_revoked: bool,
 }
 
 impl CacheTaint {
-    /// Records the key of a build that begins, and deletes what builds have left if an earlier key was revoked.
+    /// Records the key of a starting build. Deletes the caches if the key of an earlier build was
+    /// revoked.
     pub(super) async fn begin(
         context: &ClientContext,
         group: &GroupName,

@@ -1,4 +1,5 @@
-//! Systemd unit in which a build runs. It leaves most of the processor and the memory to the services.
+//! Runs a build in a transient systemd unit, whose limits leave most of the CPU and memory to the
+//! services.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -25,7 +26,7 @@ use baton_service::systemd::Systemd;
 use baton_service::systemd::journal::last_lines;
 use baton_service::systemd::task::TaskUnitState;
 
-/// Last lines of the output in the message about a failure.
+/// Number of output lines in the message about a failure.
 const ERROR_LINES: usize = 10;
 
 /// Time for the last output to arrive after a build has ended.
@@ -37,7 +38,8 @@ const LINE_BYTES_MAX: u64 = 64 * 1024;
 /// Exit code by which a shell reports SIGKILL.
 const KILLED: i32 = 137;
 
-/// Words by which runtimes, compilers and engines report a lack of memory or a SIGKILL, in small letters.
+/// Lowercase phrases with which runtimes, compilers and engines report a memory shortage or a
+/// SIGKILL.
 const MEMORY_SIGNS: [&str; 9] = [
     "out of memory",
     "killed signal terminated",
@@ -50,7 +52,6 @@ const MEMORY_SIGNS: [&str; 9] = [
     "exit status 137",
 ];
 
-/// Limits of a build.
 const LIMITS: [&str; 8] = [
     // Weights count among the units of one slice, and services are in this one.
     "Slice=system.slice",
@@ -63,7 +64,6 @@ const LIMITS: [&str; 8] = [
     "TimeoutStopSec=5s",
 ];
 
-/// Build that is to run.
 pub(super) struct BuildContext<'a> {
     pub(super) group: &'a GroupName,
     /// Directory with the sources.
@@ -71,17 +71,16 @@ pub(super) struct BuildContext<'a> {
     pub(super) version: &'a Version,
     /// Commit of the sources, in letters and digits.
     pub(super) commit: Option<&'a str>,
-    /// File without a name that has the group's variables.
+    /// Unlinked file with the group's variables.
     pub(super) variables: Option<File>,
     pub(super) timeout: Duration,
     /// Whether nothing that an earlier build has made may be used.
     pub(super) is_clean: bool,
-    /// Whether an engine may use the logins of this server to registries.
+    /// Whether a container engine may use this server's registry logins.
     pub(super) has_logins: bool,
 }
 
 impl BuildContext<'_> {
-    /// Returns the group's variables.
     pub(super) fn read_variables(&self) -> Result<BTreeMap<String, String>, CommandError> {
         let text = self.variables_file().map(std::fs::read_to_string).transpose();
         let text = text.map_err(CommandError::error)?.unwrap_or_default();
@@ -98,11 +97,8 @@ impl BuildContext<'_> {
     }
 }
 
-/// Runs the `args` in the unit of a build, and shows each line of their standard output to the person and to `watch`. The guard
-/// stops what is left.
-///
-/// # Errors
-/// The build has failed. The message has its last lines.
+/// Runs `args` in the build's unit, and passes each line of output to the console and to `watch`.
+/// The guard stops any process that is left. An error includes the last lines of output.
 pub(super) async fn run(
     context: &ClientContext,
     job: &BuildContext<'_>,
@@ -111,7 +107,7 @@ pub(super) async fn run(
     mut watch: impl FnMut(&str),
 ) -> Result<(), CommandError> {
     let group = job.group;
-    // The output reaches the logs of CI systems, and GitHub.
+    // Secrets must be masked, because the output reaches CI logs and GitHub.
     let secrets = SecretRedactor::default();
     secrets.add_files(job.variables_file());
     let mut command = systemd_run(job, &unit_name(group), settings, args);
@@ -119,7 +115,8 @@ pub(super) async fn run(
     let running = command.spawn();
     let mut running =
         running.map_err(|error| CommandError::error(format!("systemd-run: {error}")))?;
-    // The build itself writes to standard output alone, and systemd-run only says why it has not started.
+    // The build writes only to standard output. Standard error has only systemd-run's reason for
+    // not starting it.
     let errors = running.stderr.take().map(read_stderr);
     let mut lines = VecDeque::new();
     let exit = match running.stdout.take() {
@@ -157,8 +154,8 @@ pub(super) async fn run(
     }
 }
 
-/// Returns the command that runs the `args` after the end of a build, with its limits. No guard is needed: the time limit
-/// stops the unit.
+/// Returns a command that runs `args` after a build, with the build's limits. It needs no guard,
+/// because the time limit stops the unit.
 pub(super) fn query_command(
     job: &BuildContext<'_>,
     mut settings: Vec<String>,
@@ -166,12 +163,13 @@ pub(super) fn query_command(
 ) -> tokio::process::Command {
     let shell = ["/bin/sh", "-c", r#"exec 2>&1; "$@"; exit 0"#, "sh"].map(str::to_owned);
     settings.push("CollectMode=inactive-or-failed".to_owned());
-    // The next build of the group may begin meanwhile, and stops the unit of the builds. No group has a colon in its name.
+    // The group's next build may start meanwhile, and would stop the usual build unit. No group has
+    // a colon in its name.
     let unit = unit_name(&format_args!("{}:{}", job.group, std::process::id()));
     systemd_run(job, &unit, &settings, &[&shell, args].concat())
 }
 
-/// Runs a [`query_command`], and returns the beginning of all that it prints, however it ends.
+/// Runs a [`query_command`], and returns the beginning of its output, whatever its exit status.
 pub(super) async fn output(command: &mut tokio::process::Command) -> Result<String, CommandError> {
     let running = command.kill_on_drop(true).spawn();
     let mut running =
@@ -192,7 +190,7 @@ fn systemd_run(
 ) -> tokio::process::Command {
     let mut command = tokio::process::Command::new("systemd-run");
     command.args(["--quiet", "--wait", "--pipe", &format!("--unit={unit}")]);
-    // By default, the journal would get all words.
+    // By default, the description in the journal would be the whole command line.
     command.arg(format!("--description=baton builds {} for {}", job.version, job.group));
     let time = format!("RuntimeMaxSec={}ms", job.timeout.as_millis());
     let all = LIMITS.into_iter().chain(settings.iter().chain([&time]).map(String::as_str));
@@ -204,13 +202,13 @@ fn systemd_run(
     command
 }
 
-/// Returns whether a line of a build's output says that a program has lacked memory, or was killed as the kernel does then.
+/// Returns whether a line of output says that a process ran out of memory, or was killed, as the
+/// kernel does in that case.
 fn indicates_out_of_memory(line: &str) -> bool {
     let line = line.to_lowercase();
     MEMORY_SIGNS.iter().any(|sign| line.contains(sign)) || line.trim_end().ends_with("killed")
 }
 
-/// Returns what a process has written to its standard error.
 async fn read_stderr(errors: impl AsyncRead + Unpin) -> String {
     let mut text = Vec::new();
     let mut errors = errors.take(LINE_BYTES_MAX);
@@ -218,8 +216,8 @@ async fn read_stderr(errors: impl AsyncRead + Unpin) -> String {
     String::from_utf8_lossy(&text).trim().to_owned()
 }
 
-/// Prints the output of a build as it comes, and keeps its last lines. Standard output is for results, so this goes to standard
-/// error.
+/// Prints the output of a build as it comes, and keeps its last lines. Standard output is for
+/// results, so this goes to standard error.
 async fn stream_output(
     mut warn: impl FnMut(&str),
     output: impl AsyncRead + Unpin,
@@ -278,7 +276,8 @@ async fn explain(
     failure(&reason, lines)
 }
 
-/// Returns the message about a failed build. Its first line is short, so that all of it fits into a report to GitHub.
+/// Returns the message about a failed build. Its first line is short, so that all of it fits into a
+/// report to GitHub.
 fn failure(reason: &str, lines: Vec<String>) -> CommandError {
     CommandError::refused([vec![format!("the build failed: {reason}")], lines].concat().join("\n"))
 }

@@ -1,4 +1,5 @@
-//! Settings of a Django project, as Django itself tells them with the group's variables. Patterns cannot read computed settings.
+//! Checks the settings of a Django project. Django itself evaluates them with the group's
+//! variables, because pattern matching cannot read computed settings.
 
 use std::path::{Path, PathBuf};
 
@@ -9,21 +10,20 @@ use serde::Deserialize;
 
 const SCRIPT: &str = include_str!("django_settings.py");
 
-/// Beginning of the line with the answer. Settings may print other lines.
+/// Prefix of the line with the result. The settings module may print other lines.
 const OUTPUT_PREFIX: &str = "baton-django ";
 
-/// Places of a project's Python.
 const PYTHON_PATHS: [&str; 2] = ["venv/bin/python", ".venv/bin/python"];
 
-/// Answer of the script. Its paths are absolute.
+/// Output of `SCRIPT`. Its paths are absolute.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct DjangoSettings {
     debug: bool,
     hosts: Vec<String>,
     uploads: Option<PathBuf>,
-    /// Files of SQLite.
+    /// SQLite database files.
     databases: Vec<PathBuf>,
-    /// Whether pages name static files on their own site.
+    /// Whether pages refer to static files on their own site.
     has_static: bool,
     /// Whether a package such as WhiteNoise is installed.
     sends_static: bool,
@@ -41,7 +41,8 @@ pub(crate) struct TargetGroup<'a> {
     pub(crate) persist: &'a [PathBuf],
 }
 
-/// Returns the command that asks the project in `files`; `None` if that is no Django project with its own Python.
+/// Returns the command that prints the settings of the project in `files`. Returns `None` unless
+/// that is a Django project with a virtual environment.
 pub(crate) fn query_command(spec: &ServiceSpec, files: &Path) -> Option<Vec<String>> {
     let (member, command) = match spec.run.command.as_slice() {
         [env, option, member, rest @ ..] if env == "env" && option == "-C" => {
@@ -60,7 +61,7 @@ pub(crate) fn query_command(spec: &ServiceSpec, files: &Path) -> Option<Vec<Stri
     Some(args.map(str::to_owned).into())
 }
 
-/// Returns whether `ALLOWED_HOSTS` has a name, by the rules of Django's `validate_host`.
+/// Returns whether `ALLOWED_HOSTS` allows a name, by the rules of Django's `validate_host`.
 fn allows(hosts: &[String], name: &str) -> bool {
     hosts.iter().map(|host| host.to_ascii_lowercase()).any(|host| {
         host == "*"
@@ -119,7 +120,7 @@ impl DjangoSettings {
             };
             problems.push(format!("Django keeps {what} in {inside}, {fate}. To keep that path: baton group set {group} --persist {inside}"));
         }
-        // A person's own nginx, or own lines, may send these files.
+        // A user's own nginx or config snippets may serve these files.
         let has_only_batons_site =
             target.settings.has_balancer_site() && target.settings.lines.is_empty();
         if self.has_static && self.sends_static && !self.finds_static && !self.debug {

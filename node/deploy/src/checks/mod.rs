@@ -1,6 +1,7 @@
-//! Checks of a release before it spreads. A fault that is found here costs no restart.
+//! Checks a release before it is distributed. A problem that is found here costs no restart.
 //!
-//! * `script`: the files that its commands start; [`django`]: the settings of that framework, against those of the group
+//! - `script` checks that the scripts which its commands start exist.
+//! - [`django`] compares Django's settings with the group's.
 
 pub(crate) mod django;
 mod script;
@@ -19,7 +20,7 @@ use baton_service::requirements::missing::RequirementsReport;
 use baton_source::composer::PhpRequirements;
 use baton_source::{definition, migrations};
 
-/// Names what the sources of a release need, and will not get.
+/// Warns of migrations that nothing runs, and of an unsuitable PHP version.
 pub(crate) async fn check_sources(context: &ClientContext, group: &GroupName, sources: &Path) {
     let Some(spec) = definition::spec_of(sources) else { return };
     let in_service = current_link(&context.data_dir, group);
@@ -36,7 +37,7 @@ pub(crate) async fn check_sources(context: &ClientContext, group: &GroupName, so
             let entries = top.join(&directory).read_dir().ok()?;
             Some(entries.flatten().map(|entry| entry.file_name()).collect_set())
         };
-        // A person who has read this once needs it again only for a new migration.
+        // After the first deployment, repeat the warning only for a new migration.
         let is_new =
             match names(&in_service).zip(names(sources)) {
                 Some((old, new)) => !new.is_subset(&old),
@@ -69,7 +70,7 @@ async fn compare_php(context: &ClientContext, sources: &Path) {
     }
 }
 
-/// Refuses finished files that lack the script of a command. Blocks.
+/// Rejects finished files in which the script of a command is missing. Blocks.
 pub(crate) fn check_files(
     context: &ClientContext,
     group: &GroupName,

@@ -1,4 +1,5 @@
-//! Scripts that the commands of a release give to an interpreter, as in `node dist/server.js`.
+//! Checks that a release contains the scripts that its commands pass to an interpreter, as in
+//! `node dist/server.js`.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -8,7 +9,7 @@ use baton_source::contents::DirectoryScan;
 use baton_spec::runtime::DIRECTORY as RUNTIME;
 use baton_spec::service::ServiceSpec;
 
-/// Interpreters, each with the endings of its scripts.
+/// Interpreters, each with the file extensions of its scripts.
 const INTERPRETERS: [(&str, &[&str]); 7] = [
     ("node", &["js", "mjs", "cjs", "ts", "mts"]),
     ("python", &["py", "pyz"]),
@@ -19,10 +20,9 @@ const INTERPRETERS: [(&str, &[&str]); 7] = [
     ("bash", &["sh"]),
 ];
 
-/// Directories with the files of others, which are never suggested.
+/// Files in these directories are never suggested.
 const THIRD_PARTY_DIRECTORIES: [&str; 4] = ["node_modules", "site-packages", "vendor", RUNTIME];
 
-/// Script of a command.
 struct Script<'a> {
     /// Directory in which the command runs.
     directory: &'a Path,
@@ -31,7 +31,7 @@ struct Script<'a> {
 }
 
 impl<'a> Script<'a> {
-    /// Returns the script of a command, if its words leave no doubt about it.
+    /// Returns the script of a command, if its arguments leave no doubt about it.
     fn from_command(command: &'a [String]) -> Option<Self> {
         let (directory, command) = match command {
             [env, option, directory, rest @ ..] if env == "env" && option == "-C" => {
@@ -82,7 +82,8 @@ impl<'a> Script<'a> {
     }
 }
 
-/// Refuses a release whose service, worker or task would start a script that is neither among its `files` nor on the server.
+/// Refuses a release whose service, worker or task would start a script that is neither among its
+/// `files` nor on the server.
 pub(super) fn check(
     spec: &ServiceSpec,
     files: &Path,

@@ -1,4 +1,5 @@
-//! Loop of a follower: collects the facts that `baton_rollout::follow` asks for, and carries out its steps.
+//! The follower's loop: collects the facts that `baton_rollout::follow` needs, and runs the steps
+//! that it decides on.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,8 +30,8 @@ use baton_source::asset::AssetOptions;
 use baton_source::git::Repository;
 use baton_source::github::GithubClient;
 
-/// Checks that this server may make releases and deploy them. Otherwise it would report each push as a failure, although another
-/// server may deploy it.
+/// Checks that this server may make releases and deploy them. Otherwise it would report each push
+/// as a failure, although another server may deploy it.
 fn check_key(context: &ClientContext, group: &GroupName) -> Result<(), CommandError> {
     let signer = local_signer(context)?;
     let rights = signer.as_ref().map(|signer| &signer.credential().rights);
@@ -41,7 +42,7 @@ fn check_key(context: &ClientContext, group: &GroupName) -> Result<(), CommandEr
     may_deploy.then_some(()).ok_or_else(|| CommandError::refused(NOT_A_PUBLISHER))
 }
 
-/// Checks a source, and deploys what is new there.
+/// Polls a source, and deploys what is new there.
 pub(super) struct FollowDriver<'a> {
     context: &'a ClientContext,
     pub(super) source: FollowedSource,
@@ -50,20 +51,20 @@ pub(super) struct FollowDriver<'a> {
     after: Option<&'a GroupName>,
     reporter: Option<GithubReporter>,
     decisions: follow::Follower,
-    /// Reason to wait that the last check has found.
+    /// Why the last check decided to wait.
     wait_reason: Option<String>,
-    /// Time since which pushes have waited for the first group.
+    /// Since when pushes have been waiting for the `after` group.
     waiting_since: Option<Instant>,
     arguments: Vec<String>,
 }
 
-/// Time after which the wait for the first group is a problem.
+/// A wait for the `after` group that lasts this long is reported as a problem.
 const HELD_UP_THRESHOLD: Duration = Duration::from_secs(30 * 60);
 
-/// Returns the words with which another server would follow the same source.
+/// Returns the arguments with which another server would follow the same source.
 fn arguments(settings: &FollowSettings) -> Vec<String> {
     let FollowSettings { source, releases, asset, after, token_file, api, .. } = settings;
-    // In an address of ssh, the user is no token.
+    // In an ssh URL, the user name is not a token, so it can stay.
     let is_plain = source.starts_with("git+ssh://")
         && Repository::parse(source).is_some_and(|repository| !repository.has_password());
     let args = [
@@ -121,7 +122,7 @@ impl<'a> FollowDriver<'a> {
         })
     }
 
-    /// Checks the source again and again.
+    /// Polls the source forever. `trigger` starts a check early.
     pub(super) async fn follow(&mut self, interval: Duration, trigger: &Notify) {
         self.context.console.print(&format!("following {} for {}", self.source, self.group));
         let mut last_error = String::new();
@@ -138,7 +139,7 @@ impl<'a> FollowDriver<'a> {
                     waits
                 }
                 Err(failed) => {
-                    // An obstacle that lasts is reported once.
+                    // Print a persistent error only once.
                     if failed.message != last_error {
                         self.context.console.print(&failed.message);
                         last_error = failed.message;
@@ -179,8 +180,8 @@ impl<'a> FollowDriver<'a> {
         let _ = follower_state::store(&self.context.data_dir, &state);
     }
 
-    /// Reports the result of the last deployment, and begins the next one. Returns whether a rollout is under way: then only the mesh
-    /// has news.
+    /// Reports the result of the last deployment, and starts the next one. Returns whether a
+    /// rollout is in progress, in which case only the mesh needs polling.
     async fn check(&mut self) -> Result<bool, CommandError> {
         let mut facts = FollowFacts::new(self.past_rollouts().await?);
         let waiting_since = self.waiting_since.take();
@@ -216,7 +217,8 @@ impl<'a> FollowDriver<'a> {
         }
     }
 
-    /// Finds a wrong address or a missing right. Returns why the latest release cannot be deployed yet, if that is so.
+    /// Fails on a wrong address or a missing permission. Returns why the latest release cannot be
+    /// deployed yet, if it cannot.
     pub(super) async fn validate(&self) -> Result<Option<String>, CommandError> {
         let latest = self.latest().await?;
         let past = self.past_rollouts().await?;
@@ -337,7 +339,8 @@ impl<'a> FollowDriver<'a> {
     async fn releases(&self) -> Result<Vec<KnownRelease>, CommandError> {
         let status = self.context.client.status().await?;
         let service_of = |name: &GroupName| status.group(name)?.service.clone();
-        // Before its first deployment, a group has no service. Without an asset of its own, it gets that of the first group.
+        // Before its first deployment, a group has no service. Unless it follows its own asset, it
+        // uses the service of the `after` group.
         let first = self.after.filter(|_| self.source.asset().asset.is_none());
         let Some(service) = service_of(self.group).or_else(|| service_of(first?)) else {
             return Ok(Vec::new());
@@ -365,7 +368,8 @@ impl<'a> FollowDriver<'a> {
         releases.filter(|it| it.registered && it.service == service).map(known).collect()
     }
 
-    /// Reports the result of a target here and on GitHub. The next deployment does not wait for GitHub.
+    /// Prints the result for a target, and reports it to GitHub. The next deployment does not wait
+    /// for GitHub.
     fn report(
         &self,
         follow::TargetReport { target, verdict, description: why }: &follow::TargetReport,

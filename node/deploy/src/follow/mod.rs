@@ -1,8 +1,10 @@
-//! Deployment of each push to a branch, or of each release on GitHub, without a CI system. This runs in a process of its own.
+//! Deploys each push to a branch, or each GitHub release, without a CI system. The process that
+//! does this is the *follower*.
 //!
-//! * `follower`: its loop. The decisions are in `baton_rollout::follow`
-//! * `source`: what is followed; `webhook`: starts a check early; `report`: tells GitHub the results
-//! * `unit`: the systemd unit of the process
+//! - `follower` has its loop. The decisions are in `baton_rollout::follow`.
+//! - `source` reads the branch or the releases, and `webhook` triggers an early check.
+//! - `report` sends the results to GitHub.
+//! - `unit` installs the follower as a systemd unit.
 
 mod follower;
 mod report;
@@ -25,19 +27,17 @@ use follower::FollowDriver;
 
 pub use unit::uninstall;
 
-/// Pause between two checks whether the group still exists.
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Source that a server follows for a group.
 #[derive(Clone, Debug)]
 pub struct FollowSettings {
-    /// Branch or repository, as a person has written it.
+    /// Branch or repository, as the user has written it.
     pub source: String,
     /// Whether the releases on GitHub are followed, and not a branch.
     pub releases: bool,
     /// Name of the archive that is attached to each release.
     pub asset: Option<String>,
-    /// Group to deploy to.
     pub group: GroupName,
     /// Group that gets each push first.
     pub after: Option<GroupName>,
@@ -45,7 +45,7 @@ pub struct FollowSettings {
     pub interval: Duration,
     /// Address for webhooks.
     pub webhook: Option<SocketAddr>,
-    /// Full path of the file with a token of GitHub.
+    /// Absolute path of the file with a GitHub token.
     pub token_file: Option<PathBuf>,
     /// Address of GitHub's API.
     pub api: String,
@@ -94,15 +94,19 @@ pub async fn run(
     }
 }
 
-/// Waits until the group is gone. Otherwise a later group of the same name would get the pushes. A unit is only made for a group that
-/// `has_existed`, and its server may have been off during the removal.
+/// Waits until the group is removed. The follower must then stop, or a later group of the same name
+/// would get the pushes.
+///
+/// A unit passes `has_existed`: it is only installed for an existing group, and its server may have
+/// been off during the removal.
 async fn await_removal(context: &ClientContext, group: &GroupName, mut has_existed: bool) {
     loop {
         if context.client.past_rollouts(group).await.is_ok() {
             has_existed = true;
         } else if has_existed
             && let Ok(status) = context.client.status().await
-            // Only the leader's answer counts, because a daemon that has just started may know no group yet.
+            // Only the leader's response counts, because a daemon that has just started may know no
+            // group yet.
             && status.silent.is_some()
             && status.group(group).is_none()
         {

@@ -13,13 +13,13 @@ use tokio::sync::mpsc;
 use baton_api::context::Console;
 use baton_source::github::{GithubClient, GithubError};
 
-/// Maximum length of a description, in characters. Counted in bytes here, of which there are no fewer.
+/// GitHub's limit on a description, in characters. It is applied to bytes here, which is never less
+/// strict.
 const DESCRIPTION_MAX: usize = 140;
 
-/// Time for which a report is repeated while GitHub refuses it for a while. A rate limit lasts up to an hour.
+/// How long a report is retried after temporary errors. A rate limit lasts up to an hour.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
-/// Shortest pause between two rounds of attempts.
 const RETRY_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// Result of a deployment, as GitHub names it.
@@ -42,17 +42,16 @@ impl fmt::Display for GithubStatus {
     }
 }
 
-/// Reports that wait for their turn. Further ones are dropped.
+/// Reports beyond this number are dropped.
 const QUEUE_CAPACITY: usize = 256;
 
-/// Reports about the deployments to a group. They are sent in order, so that one that is repeated never replaces a later one. No
-/// deployment waits for them.
+/// Reports a group's deployments to GitHub. Reports are sent in order, so that a retried one never
+/// replaces a later one. No deployment waits for them.
 pub struct GithubReporter {
     queue: mpsc::Sender<CommitReport>,
     console: Arc<dyn Console>,
 }
 
-/// State of a commit.
 struct CommitReport {
     commit: String,
     state: GithubStatus,
@@ -124,7 +123,8 @@ impl ReportSender {
         self.send(&format!("statuses/{commit}"), body).await;
     }
 
-    /// Sends a request, and returns the answer. A failure is printed, and does not stop the deployment.
+    /// Sends a request, with retries, and returns the response. A failure is printed, and does not
+    /// stop the deployment.
     async fn send(&self, path: &str, body: Value) -> Option<String> {
         let started = Instant::now();
         loop {
@@ -148,7 +148,8 @@ impl ReportSender {
     }
 }
 
-/// Shortens a text to the length that GitHub takes. The last lines stay, because there a failed program says why.
+/// Shortens a text to GitHub's limit. The last lines are kept, because a failed command prints its
+/// reason there.
 fn shortened(text: &str) -> String {
     let text = text::shorten(text, DESCRIPTION_MAX);
     // GitHub refuses a description with a character of four bytes, such as an emoji.

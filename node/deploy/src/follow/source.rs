@@ -1,4 +1,4 @@
-//! Sources that are followed: a branch, or the releases on GitHub.
+//! What a follower polls: a branch, or the releases on GitHub.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,20 +10,18 @@ use baton_source::asset::AssetOptions;
 use baton_source::git::{Repository, version_of};
 use baton_source::github::GithubClient;
 
-/// Shortest time between two questions to GitHub's API without a token. GitHub answers 60 an hour for each address. This leaves room
-/// for the download, and for a second server behind the same address.
+/// Shortest time between two requests to GitHub's API without a token. GitHub allows 60 an hour for
+/// each IP address. This leaves room for the download, and for a second server behind the same
+/// address.
 const ANONYMOUS_POLL_INTERVAL: Duration = Duration::from_secs(180);
 
-/// Source of which everything new is deployed.
 #[derive(Clone)]
 pub enum FollowedSource {
     /// Pushes to a branch.
     Branch(Repository),
     /// Published releases on GitHub.
     Releases {
-        /// Repository of the releases.
         repository: Repository,
-        /// Client for its API.
         github: GithubClient,
         /// Asset to deploy, instead of the files of the tag.
         asset: AssetOptions,
@@ -34,7 +32,8 @@ pub enum FollowedSource {
 pub enum LatestTarget {
     /// Push or release that can be deployed.
     Ready(FollowTarget),
-    /// Release without its asset, in words: workflows publish a release first, and upload the asset afterwards.
+    /// A release that has no asset yet, with a message that says so. Workflows publish a release
+    /// first, and upload the asset afterwards.
     Incomplete(String),
 }
 
@@ -58,14 +57,12 @@ impl FollowedSource {
         }
     }
 
-    /// Returns the repository.
     pub fn repository(&self) -> &Repository {
         match self {
             Self::Branch(repository) | Self::Releases { repository, .. } => repository,
         }
     }
 
-    /// Returns the asset to deploy.
     pub fn asset(&self) -> AssetOptions {
         match self {
             Self::Branch(_) => AssetOptions::default(),
@@ -73,7 +70,8 @@ impl FollowedSource {
         }
     }
 
-    /// Asks for the latest push or release. `last` is the previous answer: GitHub is not asked again for the commit of the same release.
+    /// Fetches the latest push or release. `last` is the previous result, which saves looking up
+    /// the commit of the same release again.
     pub fn latest(&self, last: Option<FollowTarget>) -> Result<LatestTarget, CommandError> {
         let (github, asset) = match self {
             Self::Branch(repository) => {

@@ -1,4 +1,4 @@
-//! Systemd unit that follows a branch or releases in the background.
+//! Installs and removes the systemd unit that runs a follower in the background.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,13 +16,13 @@ use baton_host::follower_state;
 use baton_service::systemd::UNIT_DIR;
 use baton_source::git::Repository;
 
-/// Time after which a unit that cannot start has failed.
+/// Time after which a unit that cannot start shows as failed.
 const STARTUP_DELAY: Duration = Duration::from_secs(1);
 
-/// Time that the unit gets for its first look at the source, which git may take all of.
+/// Time for the unit's first check of the source. git may need all of it.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Variables of a person's shell with which a source may be readable that the unit cannot read.
+/// Variables that may let the user's shell read a source which the unit cannot read.
 const SHELL_VARIABLES: [&str; 9] = [
     "SSH_AUTH_SOCK",
     "GIT_SSH_COMMAND",
@@ -63,7 +63,7 @@ pub async fn install(
         .and_then(|it| FileAccess::Public.write(&file, &*it));
     written.map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
     let unit = name(group);
-    // A restart would break off the build that the same command has begun.
+    // A restart would abort the build that an earlier run of the same command has started.
     if before == std::fs::read(&file).ok()
         && crate::build::is_in_progress(group)
         && systemctl(&["is-active", &unit]).is_ok()
@@ -89,7 +89,8 @@ pub async fn install(
     Ok(unit)
 }
 
-/// Warns if the unit cannot read the source that this command could read, with the variables of its shell.
+/// Warns if the unit cannot read the source, which this command could read with the variables of
+/// its shell.
 pub async fn check_without_shell(context: &ClientContext, group: &GroupName) {
     let lost =
         Vec::from_iter(SHELL_VARIABLES.into_iter().filter(|it| std::env::var_os(it).is_some()));
@@ -112,7 +113,8 @@ pub async fn check_without_shell(context: &ClientContext, group: &GroupName) {
     }
 }
 
-/// Returns another group that gets the same source from this server, if neither waits for the other.
+/// Returns another group for which this server follows the same source, if neither group waits for
+/// the other.
 async fn unordered_group(
     context: &ClientContext,
     settings: &FollowSettings,
@@ -136,11 +138,11 @@ pub fn uninstall(group: &GroupName) -> Result<(), CommandError> {
     remove(group, StopMode::Now)
 }
 
-/// Time at which a unit that is removed has stopped.
+/// When a unit that is removed stops.
 #[derive(Clone, Copy)]
 pub(super) enum StopMode {
     Now,
-    /// The unit's own process cannot wait for its end.
+    /// For the unit's own process, which cannot wait for itself to stop.
     Later,
 }
 

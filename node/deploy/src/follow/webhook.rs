@@ -1,4 +1,5 @@
-//! Webhooks: each starts a check of the branch or the releases. Their content is not read, so that forged, repeated and late ones do no harm.
+//! Listens for webhooks, each of which triggers a check of the source. Their content is ignored, so
+//! forged, repeated and late webhooks do no harm.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -17,10 +18,9 @@ use tokio::time::timeout;
 
 use baton_api::exit::CommandError;
 
-/// Number of webhooks that are answered at the same time. Others wait for their turn.
+/// Number of webhooks that are handled at once. Further connections wait.
 const CONNECTIONS_MAX: usize = 32;
 
-/// Time for the whole connection of a webhook.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Binds the address, and triggers a check for each webhook while the returned future is polled.

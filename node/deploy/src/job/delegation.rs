@@ -1,4 +1,5 @@
-//! Job on another machine than its key. The key stays here: it signs each call, the release that the job has built, and the order.
+//! Delegates a build to another server. The key stays on this machine, and signs each call, the
+//! release that the job has built, and the deploy command.
 
 use std::time::{Duration, Instant};
 
@@ -29,13 +30,12 @@ use super::JobOutputPrinter;
 use crate::commands::SelectedRelease;
 use crate::{DeployOptions, roll_out};
 
-/// Size at which the chunks of a call are sent. The last one may double it.
+/// Size at which a batch of chunks is sent. The last chunk may double it.
 const BATCH_BYTES: u64 = 256 * 1024;
 
-/// Pause between two looks at the job.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time for which a call is repeated, as while a daemon restarts, and the pause between two attempts.
+/// How long a failed call is retried, for example while a daemon restarts.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -62,7 +62,7 @@ pub(super) async fn deploy(
             queues: request.queue.is_some(),
         };
         let submitted: SubmitResponse = client.call(&BuildJobRequest::Submit(submission)).await?;
-        // The job of an earlier command is not this one's to cancel.
+        // This command must not cancel the job of an earlier command.
         job = Some(submitted.id).filter(|_| !submitted.is_repeated);
         let mut release = SelectedRelease::named(&client.watch(submitted, version.as_ref()).await?);
         (job, release.traits) = (None, traits);
@@ -79,7 +79,8 @@ pub(super) async fn deploy(
     Err(failed)
 }
 
-/// Way to the server that builds, through the one to which the command talks.
+/// Client for the server that builds. Calls are relayed by the server to which the command is
+/// connected.
 struct BuilderClient<'a> {
     context: &'a ClientContext,
     signer: &'a Signer,
@@ -121,7 +122,7 @@ impl BuilderClient<'_> {
         }
     }
 
-    /// Sends the chunks that the server lacks, and returns those of the list of the files.
+    /// Sends the chunks that the server is missing. Returns the chunk hashes of the file list.
     async fn upload(&self, source: ReleaseSource) -> Result<Vec<ChunkHash>, CommandError> {
         let upload = self.context.run_step("reading the files", || Upload::from_source(&source))?;
         let list = Vec::from_iter(
@@ -182,7 +183,8 @@ impl BuilderClient<'_> {
         }
     }
 
-    /// Signs the release that was asked for. This machine cannot know which files the build should have made.
+    /// Signs the header if it matches the request. This machine cannot check which files the build
+    /// should have made.
     fn sign(
         &self,
         unsigned: SignedHeader,

@@ -1,9 +1,12 @@
-//! Deployment with a build, as a [job](baton_host::build_job) that a command submits and watches.
+//! Runs a deployment with a build as a [job](baton_host::build_job): a separate process, which the
+//! command submits and watches.
 //!
-//! A command on a server submits a job there, which builds and gives the order. If another server builds for the group, that job is in the
-//! position of a CI runner: it has the key, and asks the other server for a release.
+//! A command on a server submits the job there. The job builds, and starts the rollout. If another
+//! server builds for the group, the job acts like a CI runner: it holds the key, and requests a
+//! release from that server.
 //!
-//! * `worker`: the process of a job; `delegation`: a job on another machine than its key
+//! - `worker` is the process of a job.
+//! - `delegation` drives a job on a server that does not have the key.
 
 mod delegation;
 mod worker;
@@ -28,14 +31,15 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::{DeployOptions, build};
 pub use worker::work;
 
-/// Time in which a command notices that its laptop has gone. Until then, it may still submit a job.
+/// Time that a command needs to notice that its laptop has disconnected. Until then, it may still
+/// submit a job.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Answer of servers up to version 0.5.0 to a call that they lack.
+/// Response of servers up to version 0.5.0 to a call that they do not support.
 const UNKNOWN_CALL: &str =
     "a key from outside the mesh can only deploy; run other commands on a server";
 
-/// Work of a job with the key of this server.
+/// Input of a job that signs with the key of this server.
 #[derive(Serialize, Deserialize)]
 struct JobDeployment {
     request: DeployOptions,
@@ -57,7 +61,8 @@ pub(crate) async fn find_builder(
     })
 }
 
-/// Deploys sources with the key of this server. A job that this process owns ends with it, unless it [detaches](detach) first.
+/// Deploys sources with the key of this server. A job that this process owns ends with it, unless
+/// it [detaches](detach) first.
 pub(crate) async fn deploy_with_local_key(
     context: &ClientContext,
     request: &DeployOptions,
@@ -96,7 +101,8 @@ pub(crate) async fn deploy_with_local_key(
                 tokio::time::sleep(POLL_INTERVAL).await
             }
         }
-        // A signal would leave the rest of the directory behind.
+        // Delete the sources as soon as the job does not need them, because a signal would leave
+        // the rest of the directory behind.
         source.take_if(|source| submitted.is_repeated || !source.path.exists());
     }
 }
@@ -137,7 +143,8 @@ pub fn detach() {
     build_job::all().for_each(BuildJob::detach);
 }
 
-/// Ends the jobs for the upload of a laptop. If the owner of a job stays, the laptop was only a second watcher.
+/// Cancels the jobs for a laptop's upload. A job whose owner is still there continues, because the
+/// laptop was only a second watcher.
 pub async fn cancel(upload: ChunkHash) -> Result<(), CommandError> {
     let is_for_upload = |spec: BuildJobSpec| matches!(spec.task, BuildTask::Own { upload: Some(job_upload), .. } if job_upload == upload);
     let started = Instant::now();
@@ -150,7 +157,7 @@ pub async fn cancel(upload: ChunkHash) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Output of a job on the console of a command, from its first line on.
+/// Prints the output of a job on the command's console, from its first line on.
 struct JobOutputPrinter<'a> {
     context: &'a ClientContext,
     next_line: u64,

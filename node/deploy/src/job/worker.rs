@@ -1,4 +1,5 @@
-//! Process of a job. Dropping its work stops the build, and deletes the files.
+//! The process that runs a build job. Dropping the job's future stops the build, and deletes its
+//! files.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,13 +19,12 @@ use crate::release::{self, ReleaseMaker};
 use crate::wait::SilentReporter;
 use crate::{DeployOptions, build, roll_out};
 
-/// Lifetime of the job of a key, whatever `build.timeout` says.
+/// Lifetime of a job for a remote key, regardless of `build.timeout`.
 const REMOTE_JOB_HOURS_MAX: u64 = 3;
 
-/// Pause between two looks at that key.
 const REVOCATION_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Does the work of a job, and records its result.
+/// Runs a job, and records its result.
 pub async fn work(context: ClientContext, id: JobId) -> Result<(), CommandError> {
     let job = BuildJob(id);
     let context = &ClientContext { console: Arc::new(JobConsole(job)), ..context };
@@ -91,7 +91,8 @@ async fn make_for_key(
         UploadCache::for_key(key.key)?.assemble_for_key(&list)
     })?;
     monorepo::select_member(context, &mut source, &group, service.as_ref()).await?;
-    // This job gives no order. The command has checked its own consent to downtime, and waits in the queue itself.
+    // This job starts no rollout. The remote command has checked its own `allow_downtime`, and
+    // waits in the queue itself.
     let (queue, allow_downtime) = (queues.then_some(Duration::ZERO), true);
     let request = DeployOptions {
         service,
@@ -114,7 +115,7 @@ async fn cancellation(job: BuildJob) -> CommandError {
     canceled()
 }
 
-/// Waits until the job of a key has had its time, or the key is revoked.
+/// Waits until a job for a remote key has reached its time limit, or the key is revoked.
 async fn expiry(context: &ClientContext, key: &Credential) -> CommandError {
     let (started, id) = (Instant::now(), key.key.to_string());
     while started.elapsed().as_secs() < REMOTE_JOB_HOURS_MAX * 3600 {
@@ -132,7 +133,8 @@ async fn expiry(context: &ClientContext, key: &Credential) -> CommandError {
     CommandError::refused(format!("the build failed: not done after {REMOTE_JOB_HOURS_MAX} hours"))
 }
 
-/// Console that writes to the output of a job. A deployment goes on if that has no room.
+/// Console that writes to the output of a job. Write errors, such as a full disk, do not stop the
+/// deployment.
 struct JobConsole(BuildJob);
 
 impl Console for JobConsole {

@@ -1,4 +1,5 @@
-//! Files that a container of a stored image would see. This reads only the headers of the layers, and the contents that are compared.
+//! Computes the files that a container of a stored image would see. Reads only the layers' tar
+//! headers, plus the contents of files that are compared.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -12,25 +13,24 @@ use tar::{EntryType, Header, PaxExtensions};
 use super::layer::BLOCK_BYTES;
 use super::{LAYERS_MAX, layer_files};
 
-/// Bytes of a long name, or of the extended attributes of one file.
+/// Maximum size of a tar extension entry: a long name, or the extended attributes of one file.
 const EXTENSION_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Beginning of the name by which a layer deletes a file of the layers below it, and the name by which it empties a directory.
+/// OCI whiteouts: a name with this prefix deletes a file of the lower layers, and the opaque
+/// whiteout empties a directory.
 const WHITEOUT_PREFIX: &[u8] = b".wh.";
 const OPAQUE_WHITEOUT: &[u8] = b".wh..wh..opq";
 
-/// Entry of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImageEntry {
-    /// A directory.
     Directory,
-    /// File, with the file that has the contents of its layer, and its offset and size there.
+    /// Regular file: the path of its layer's contents file, and its offset and size in there.
     File(PathBuf, u64, u64),
     /// Link with its target, or a device.
     Other(Vec<u8>),
 }
 
-/// Returns a path as an engine understands it: from the root, and without `.` and `..`.
+/// Normalizes a path as an engine does: absolute, and without `.` and `..`.
 pub fn absolute(path: &Path) -> PathBuf {
     path.components().fold(PathBuf::from("/"), |mut whole, part| {
         match part {
@@ -42,7 +42,7 @@ pub fn absolute(path: &Path) -> PathBuf {
     })
 }
 
-/// Returns the entries of a release's image that are `filter`. Blocks.
+/// Returns the entries of a release's image whose paths pass the filter. Does blocking I/O.
 pub fn list(
     tree: &Path,
     filter: impl Fn(&Path) -> bool,
@@ -111,7 +111,7 @@ fn read_layer(
     Ok(())
 }
 
-/// Returns the name that an extension gives to the next entry.
+/// Returns the path that a GNU long name or a PAX header gives to the next entry.
 fn extension_name(kind: EntryType, bytes: &[u8]) -> Option<Vec<u8>> {
     match kind {
         EntryType::GNULongName => bytes.split(|it| *it == 0).next().map(<[u8]>::to_vec),
@@ -123,7 +123,8 @@ fn extension_name(kind: EntryType, bytes: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// Returns the files below `directory` that the image in `new` has added, changed or deleted since that in `old`. Blocks.
+/// Returns the files below `directory` that were added, changed or deleted between the images of
+/// the releases in `old` and `new`. Does blocking I/O.
 pub fn changed_files(old: &Path, new: &Path, directory: &Path) -> io::Result<Vec<PathBuf>> {
     let hashes = |tree| {
         let mut hashes = BTreeMap::new();
@@ -151,7 +152,8 @@ mod tests {
     use super::*;
     use crate::image::{config_file, layer};
 
-    /// Returns the files of a release with these layers. A name that ends with a slash is a directory.
+    /// Returns the files of a release with these layers. A name that ends with a slash is a
+    /// directory.
     fn image(config: &str, layers: &[&[(&str, &str)]]) -> tempfile::TempDir {
         let tree = tempfile::tempdir().unwrap();
         std::fs::create_dir(tree.path().join("image")).unwrap();

@@ -1,17 +1,15 @@
-//! Layer of an image, stored as two files: the headers of its tar archive, and the contents of its files.
+//! Stores an image layer as two files: its tar headers, and the contents of its files.
 //!
-//! A build from a fresh checkout gives every file a new time. In one archive, that would change nearly every chunk. Apart, it
-//! changes 512 bytes for each file. Joining restores any input byte for byte, so the layer keeps its digest.
+//! A build from a fresh checkout gives every file a new modification time. In a single tar file,
+//! that would change nearly every chunk. With separate headers, it changes only 512 bytes per file.
+//! Joining the two restores any input byte for byte, so the layer keeps its digest.
 
 use std::io::{self, Read, Write};
 
-/// Size of a header, and the unit in which contents are stored.
+/// Size of a tar block. A header is one block, and contents are padded to whole blocks.
 pub(super) const BLOCK_BYTES: u64 = 512;
 
-/// Divides an uncompressed layer.
-///
-/// # Errors
-/// A stream fails.
+/// Splits an uncompressed layer into headers and contents.
 pub fn split(
     layer: &mut impl Read,
     headers: &mut impl Write,
@@ -23,7 +21,8 @@ pub fn split(
     headers.flush().and_then(|()| contents.flush())
 }
 
-/// Restores a layer. The result is as long as both parts together, whatever they hold.
+/// Inverse of [`split`]. The output is always as long as both inputs together, even if they are
+/// malformed.
 pub(super) fn join(
     headers: &mut impl Read,
     contents: &mut impl Read,
@@ -35,8 +34,8 @@ pub(super) fn join(
     io::copy(contents, layer).map(drop)
 }
 
-/// Copies one block, and returns the size of the content that follows it; `None` at the end. Long names and extended
-/// attributes stay with the headers.
+/// Copies one block, and returns the size of the content that follows it; `None` at the end. Long
+/// names and extended attributes stay with the headers.
 fn copy_header(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<u64>> {
     let mut block = Vec::new();
     let read = from.take(BLOCK_BYTES).read_to_end(&mut block)?;

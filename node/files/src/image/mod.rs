@@ -1,10 +1,9 @@
-//! Image in a release, and its way into an engine.
+//! How a release stores a container image, and how the image is loaded into an engine.
 //!
-//! ```text
-//! image/config.json     configuration, with the digests of the layers
-//! image/0.headers       first layer, in the two parts of `layer`
-//! image/0.contents
-//! ```
+//! A release holds the image as these files:
+//! - `image/config.json`: the configuration, with the digests of the layers
+//! - `image/0.headers` and `image/0.contents`: the first layer, split in two by [`layer`]; further
+//!   layers follow by number
 
 pub mod files;
 pub mod layer;
@@ -22,13 +21,14 @@ use layer::BLOCK_BYTES;
 
 use crate::engine::ContainerEngine;
 
-/// Largest manifest or configuration in bytes. Registries accept no more.
+/// Maximum size of an image's manifest or configuration. Registries have the same limit.
 pub const JSON_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Layers of one image. Engines refuse more.
+/// Engines reject images with more layers.
 pub const LAYERS_MAX: usize = 256;
 
-/// Returns the archive with an image that a directory brings. A link does not count, as it could lead anywhere.
+/// Returns the `image.tar` in a source directory, if there is one. A symlink is ignored, because it
+/// could point anywhere.
 pub fn find_archive(source: &Path) -> Option<PathBuf> {
     Some(source.join("image.tar"))
         .filter(|path| path.symlink_metadata().is_ok_and(|it| it.is_file()))
@@ -39,7 +39,7 @@ pub fn config_file(tree: &Path) -> PathBuf {
     tree.join("image/config.json")
 }
 
-/// Returns the processor for which the image of a release is built, such as `amd64`.
+/// Returns the CPU architecture of a release's image, such as `amd64`.
 pub fn cpu_architecture(tree: &Path) -> Option<String> {
     #[derive(serde::Deserialize)]
     struct Config {
@@ -52,7 +52,7 @@ pub fn cpu_architecture(tree: &Path) -> Option<String> {
     Some(architecture).filter(|name| is_word && !name.is_empty() && name != "unknown")
 }
 
-/// Places and variables that the configuration of an image declares.
+/// The working directory, volumes and environment variables that an image's configuration declares.
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ImageSettings {
@@ -62,7 +62,7 @@ pub struct ImageSettings {
 }
 
 impl ImageSettings {
-    /// Reads the places of a release's image.
+    /// Reads the settings of the image in a release's `tree`.
     pub fn load(tree: &Path) -> Result<Self, String> {
         #[derive(serde::Deserialize)]
         struct Config {
@@ -76,7 +76,7 @@ impl ImageSettings {
             .map_err(|it| unreadable(it.to_string()))
     }
 
-    /// Returns whether an `ENV` has this name.
+    /// Returns whether the image sets this environment variable.
     pub fn sets_variable(&self, variable: &str) -> bool {
         self.env.iter().flatten().any(|entry| entry.split('=').next() == Some(variable))
     }
@@ -86,7 +86,7 @@ impl ImageSettings {
         self.volumes.iter().flatten().map(|(path, _)| files::absolute(path)).collect_set()
     }
 
-    /// Returns the full path of one in the working directory.
+    /// Resolves `path` against the image's working directory.
     pub fn in_working_directory(&self, path: &Path) -> PathBuf {
         files::absolute(&self.working_dir.clone().unwrap_or_default().join(path))
     }
@@ -97,24 +97,24 @@ pub fn layer_files(tree: &Path, number: usize) -> [PathBuf; 2] {
     ["headers", "contents"].map(|part| tree.join(format!("image/{number}.{part}")))
 }
 
-/// Name of a release's image in an engine: `baton/SERVICE:RELEASE`. Ids differ between engines.
+/// Name of a release's image in an engine: `baton/SERVICE:RELEASE`. baton refers to images by name,
+/// because their ids differ between engines.
 #[derive(Clone, Debug)]
 pub struct ImageName {
-    /// Service of the release.
     pub service: ServiceName,
-    /// Release that holds the image.
     pub release: ReleaseId,
 }
 
 impl fmt::Display for ImageName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Engines allow fewer names than baton.
+        // Engines allow fewer characters in names than baton does.
         let words = self.service.as_str().split(['.', '_', '-']).filter(|word| !word.is_empty());
         write!(f, "baton/{}:{}", words.collect::<Vec<_>>().join("-").to_lowercase(), self.release)
     }
 }
 
-/// Returns the release of an image that an engine lists; `None` if baton has not loaded it.
+/// Parses the release id from an image name that an engine lists. `None` if the image is not one of
+/// baton's.
 pub fn parse_release_id(listed: &str) -> Option<ReleaseId> {
     let name = listed.strip_prefix("localhost/").unwrap_or(listed); // as podman has it
     name.strip_prefix("baton/")?.split_once(':')?.1.parse().ok()
@@ -139,7 +139,8 @@ pub async fn load(engine: ContainerEngine, name: &ImageName, tree: &Path) -> Res
     }
 }
 
-/// Writes an archive like that of `docker save`. The release has no say in its manifest, or it could replace any image.
+/// Writes an archive in the format of `docker save`. The manifest is generated here and never taken
+/// from the release, which could otherwise overwrite any image on the host.
 fn write_archive(name: &str, tree: &Path, writer: &mut impl Write) -> io::Result<()> {
     let mut layers = Vec::new();
     for [headers, contents] in

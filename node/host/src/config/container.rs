@@ -1,4 +1,5 @@
-//! Rights that this server gives to the containers of a group: the table `[groups.NAME.container]`.
+//! The table `[groups.NAME.container]`: the network, volumes and resources that this server grants
+//! to a group's containers.
 
 use serde::Serialize;
 
@@ -25,9 +26,8 @@ pub(super) const KEYS: [&str; 11] = [
 /// Settings of this server for the containers of a group. The values are those of `docker run`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ContainerConfig {
-    /// Engine that runs the containers.
     pub engine: ContainerEngine,
-    /// Name of the service's container in the first slot; `None` for that of its unit.
+    /// Name of the service's container in the first slot. With `None`, it is named after its unit.
     pub name: Option<String>,
     /// Network; `None` for the engine's default.
     pub network: Option<String>,
@@ -35,22 +35,19 @@ pub struct ContainerConfig {
     pub ip: Option<String>,
     /// Further names of the service in that network.
     pub aliases: Vec<String>,
-    /// Ports that are published. Without any, the variable `port` is.
+    /// Published ports. If empty, the port in the variable `port` is published.
     pub ports: Vec<String>,
-    /// Volumes, and directories of the server.
+    /// Named volumes and bind mounts.
     pub volumes: Vec<String>,
     /// User inside the containers.
     pub user: Option<String>,
-    /// Limit of each container's memory.
     pub memory: Option<String>,
-    /// Limit of each container's processors.
     pub cpus: Option<String>,
-    /// Any further options.
+    /// Extra options for the engine.
     pub arguments: Vec<String>,
 }
 
 impl ContainerConfig {
-    /// Returns the defaults.
     pub fn new(engine: ContainerEngine) -> Self {
         let (name, network, ip, user, memory, cpus) = Default::default();
         let (aliases, ports, volumes, arguments) = Default::default();
@@ -62,12 +59,14 @@ impl ContainerConfig {
         self.network.as_deref() == Some("host")
     }
 
-    /// Whether a connection succeeds even if the service does not listen, because Docker's proxy accepts it.
+    /// Whether a connection succeeds even if the service does not listen, because Docker's proxy
+    /// accepts it.
     pub fn has_proxy(&self) -> bool {
         self.engine == ContainerEngine::Docker && !self.has_host_network()
     }
 
-    /// Returns the settings for a slot with this port. The release listens at `inside`, or else at the same port.
+    /// Returns the settings for the slot that uses `port`. Inside the container, the service
+    /// listens on `inside`, or by default on the same port.
     pub fn for_port(&self, port: &str, inside: Option<String>) -> Self {
         let mut ports: Vec<_> =
             self.ports.iter().map(|it| it.replace(PORT_VARIABLE, port)).collect();
@@ -77,7 +76,7 @@ impl ContainerConfig {
         Self { ports, ..self.clone() }
     }
 
-    /// Returns the port inside the container to which a port of the server leads.
+    /// Returns the container port that a published host port maps to.
     pub fn container_port(&self, port: u16) -> u16 {
         let inside = |published: &String| {
             // Both sides may be ranges, as in 8000-8009:80-89.
@@ -104,7 +103,8 @@ impl ContainerConfig {
         let options = all.into_iter().flat_map(|(option, values)| {
             values.iter().map(move |value| format!("--{option}={value}"))
         });
-        // A setuid program in the image would otherwise leave the user that the server has chosen.
+        // Otherwise a setuid executable in the image could escape from the user that the server has
+        // chosen.
         let keeps_user = self.user.is_some()
             && !self.arguments.iter().any(|it| it.contains("no-new-privileges"));
         options
@@ -127,13 +127,13 @@ fn parse_port_range(text: &str) -> Option<core::ops::RangeInclusive<u16>> {
     Some(first.parse().ok()?..=last.parse().ok()?)
 }
 
-/// Checks the name of a container.
 pub(super) fn parse_name(text: &str) -> Result<String, String> {
     super::unit::parse_credential_name(text)
         .map_err(|_| format!("\"{text}\" is not the name of a container, such as shop"))
 }
 
-/// Refuses an option that would take the container away from its unit, or that has a key of its own.
+/// Rejects an option that would take the container out of its unit's control, or that has a
+/// dedicated key.
 pub(super) fn parse_argument(text: &str) -> Result<String, String> {
     match text.split('=').next().unwrap_or_default() {
         "-d" | "--detach" | "--restart" | "--rm" | "--pull" => {

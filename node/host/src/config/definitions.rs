@@ -1,5 +1,8 @@
-//! Groups that the mesh defines for this node. The daemon keeps a copy of them in its data directory, because it needs its groups
-//! before it has the log. `node.toml` overrides each value.
+//! Group definitions that this node receives from the mesh, and how they are merged with
+//! `node.toml`, whose values take precedence.
+//!
+//! The daemon caches the definitions in its data directory, because it needs its groups before the
+//! replicated log is available.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,15 +19,14 @@ use baton_files::file;
 /// Name of the copy in the data directory.
 const FILE: &str = "groups.json";
 
-/// Definition of each group.
 pub type GroupDefinitions = BTreeMap<GroupName, LocalDefinition>;
 
-/// Sources of the groups of a node.
+/// The two inputs that define a node's groups.
 #[derive(Clone, Debug, Default)]
 pub struct GroupSources {
     /// Tables of `node.toml`.
     pub(super) tables: BTreeMap<GroupName, RawGroupConfig>,
-    /// Definitions, as the daemon has stored them last.
+    /// The mesh's definitions, as the daemon last stored them.
     pub definitions: GroupDefinitions,
 }
 
@@ -44,7 +46,7 @@ impl GroupSources {
         };
         let definitions = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|it| invalid(it.to_string()))?,
-            // Whoever may not look into the data directory cannot act on its groups either.
+            // A user who cannot read the data directory cannot act on its groups either.
             Err(error) if !path.exists() || error.kind() == io::ErrorKind::PermissionDenied => {
                 GroupDefinitions::new()
             }
@@ -53,18 +55,16 @@ impl GroupSources {
         Ok(Self { tables, definitions })
     }
 
-    /// Replaces the definitions, also on the disk.
-    ///
-    /// # Errors
-    /// The file cannot be written.
+    /// Replaces the definitions, in memory and on disk.
     pub fn store(&mut self, definitions: GroupDefinitions, data_dir: &Path) -> io::Result<()> {
         file::replace(&data_dir.join(FILE), &serde_json::to_string_pretty(&definitions)?)?;
         self.definitions = definitions;
         Ok(())
     }
 
-    /// Returns the definitions as this node is to take them. An adopted service whose table goes, as in `baton unadopt`, must not
-    /// become one that baton writes, for as long as the node `is_member` of its group.
+    /// Adjusts the mesh's definitions for this node. When the table of an adopted service is
+    /// removed, as by `baton unadopt`, baton must not generate a unit for that service while the
+    /// node is still a member of the group.
     pub fn adjust_for_node(
         &self,
         mut definitions: GroupDefinitions,
@@ -87,7 +87,7 @@ impl GroupSources {
         self.tables.contains_key(group)
     }
 
-    /// Returns for each slot of each group whether `node.toml` has its port.
+    /// Returns, for both slots of each group, whether `node.toml` sets the port.
     pub fn fixed_ports(&self) -> BTreeMap<GroupName, [bool; 2]> {
         self.tables
             .iter()
@@ -97,7 +97,8 @@ impl GroupSources {
             .collect_map()
     }
 
-    /// Returns the keys of a group's table that decide what runs and where, for people. Values of `vars` may be secret, and are left out.
+    /// Returns the keys of a group's table that decide what runs and where, for display. The values
+    /// of `vars` may be secret, and are left out.
     pub fn display_keys(&self, group: &GroupName) -> BTreeMap<String, String> {
         let Some(table) = self.tables.get(group) else { return BTreeMap::new() };
         let path = |path: &PathBuf| path.display().to_string();
@@ -117,7 +118,7 @@ impl GroupSources {
         keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect_map()
     }
 
-    /// Returns the settings of each group.
+    /// Merges the tables and the definitions into the configuration of each group.
     pub fn resolve(&self, data_dir: &Path) -> BTreeMap<GroupName, GroupConfig> {
         let named = self.definitions.iter().filter(|(_, it)| it.is_named).map(|(name, _)| name);
         let resolve = |name: &GroupName| {
@@ -133,7 +134,8 @@ impl GroupSources {
     }
 }
 
-/// Returns the directory of a site, or of a group with `persist` from the mesh. It lies beside the data directory, which no service can see.
+/// Returns the directory for a site, or for a group whose `persist` paths come from the mesh. It is
+/// next to the data directory and not inside it, because services cannot see the data directory.
 pub fn group_directory(data_dir: &Path, group: &GroupName) -> PathBuf {
     let mut parent = std::path::absolute(data_dir)
         .unwrap_or_else(|_| data_dir.to_owned())
@@ -145,7 +147,8 @@ pub fn group_directory(data_dir: &Path, group: &GroupName) -> PathBuf {
 }
 
 impl RawGroupConfig {
-    /// Takes from a layout what the table leaves open, and notes what it overrides.
+    /// Fills the unset values from the mesh's layout, and records which values of the layout the
+    /// table overrides.
     fn fill_in(&mut self, layout: &ServiceLayout) {
         if let Some(port) = layout.port.map(|it| it.to_string())
             && *self.vars.entry("port".to_owned()).or_insert_with(|| port.clone()) != port
@@ -169,13 +172,15 @@ impl RawGroupConfig {
         self.group_persist = layout.persist.iter().filter_map(checked).collect();
     }
 
-    /// Gives the group a `directory` if it needs one, and with it the group's paths of `persist`.
+    /// Assigns a `directory` to the group if it needs one, together with the group's `persist`
+    /// paths.
     fn choose_directory(&mut self, directory: PathBuf, is_kept: bool) {
         let persist = self.group_persist.clone();
         if (persist.is_empty() && !is_kept && self.site.is_none()) || self.container.is_some() {
             return;
         }
-        // In a directory of the administrator, the mesh could name files that are not meant for the service.
+        // The mesh's paths do not apply to a directory that the admin chose: they could name files
+        // that are not meant for the service.
         if self.directory.is_none() {
             (self.directory, self.persist, self.has_group_directory) =
                 (Some(directory), persist, true);

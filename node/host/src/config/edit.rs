@@ -1,4 +1,5 @@
-//! Changes to the config file that keep its comments and its order.
+//! Edits to `node.toml` that preserve its comments and key order. Each function takes the file's
+//! text and returns the new text, or fails if the text is not valid TOML.
 
 use std::path::Path;
 
@@ -8,7 +9,8 @@ use toml_edit::{Array, DocumentMut, Item, Table, TableLike, TomlError, Value};
 
 use super::{ContainerConfig, UnitConfig};
 
-/// Returns the text after a change. New tables stand below the comments of a file that has nothing else.
+/// Applies `change` to the text. In a file that has only comments, new tables go below the
+/// comments.
 fn edit_document(text: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<String, TomlError> {
     let mut document: DocumentMut = text.parse()?;
     let only_comments = document.is_empty() && !text.trim().is_empty();
@@ -22,10 +24,7 @@ fn edit_document(text: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<St
     })
 }
 
-/// Returns the text of a config file with the units and the port of a group's service.
-///
-/// # Errors
-/// The text is not TOML.
+/// Sets the units and the port of a group's service.
 pub fn with_unit(
     text: &str,
     group: &GroupName,
@@ -38,10 +37,8 @@ pub fn with_unit(
     })
 }
 
-/// Returns the text of a config file with the units that restart together with an adopted service, `show_release` and `port_owner`.
-///
-/// # Errors
-/// The text is not TOML.
+/// Sets `together` (the units that restart together with an adopted service), `show_release` and
+/// `port_owner`.
 pub fn with_companions(
     text: &str,
     group: &GroupName,
@@ -65,10 +62,7 @@ pub fn with_companions(
     })
 }
 
-/// Returns the text of a config file with the container and the port of a group's service.
-///
-/// # Errors
-/// The text is not TOML.
+/// Sets the container and the port of a group's service.
 pub fn with_container(
     text: &str,
     group: &GroupName,
@@ -135,10 +129,8 @@ fn put_unit(table: &mut dyn TableLike, unit: &UnitConfig, workers: &[String]) {
     }
 }
 
-/// Returns the table of a group alone, as the text of a config file; `None` if `text` has no such table.
-///
-/// # Errors
-/// The text is not TOML.
+/// Extracts a group's table as a config file of its own. Returns `None` if `text` has no such
+/// table.
 pub fn extract_group(text: &str, group: &GroupName) -> Result<Option<String>, TomlError> {
     let document: DocumentMut = text.parse()?;
     if document.get("groups").and_then(|it| it.get(group.as_str())).is_none() {
@@ -147,10 +139,7 @@ pub fn extract_group(text: &str, group: &GroupName) -> Result<Option<String>, To
     with_keys("", group, text).map(|it| Some(it.trim_start().to_owned()))
 }
 
-/// Returns the text of a config file with those keys of the group's table in `other` that it lacks. No value changes.
-///
-/// # Errors
-/// One of the texts is not TOML.
+/// Copies the missing keys of a group's table from `other`. Existing values stay unchanged.
 pub fn with_keys(text: &str, group: &GroupName, other: &str) -> Result<String, TomlError> {
     let other: DocumentMut = other.parse()?;
     let desired = other.get("groups").and_then(|it| it.get(group.as_str())?.as_table_like());
@@ -161,10 +150,7 @@ pub fn with_keys(text: &str, group: &GroupName, other: &str) -> Result<String, T
     })
 }
 
-/// Returns the text of a config file that allows the builds of a group. An engine that it names for them stays.
-///
-/// # Errors
-/// The text is not TOML.
+/// Allows builds for a group. If the file already names an engine for the group, that engine stays.
 pub fn with_builds(
     text: &str,
     group: &GroupName,
@@ -180,7 +166,7 @@ pub fn with_builds(
 
 fn add_missing(table: &mut dyn TableLike, desired: &dyn TableLike) {
     for (key, item) in desired.iter() {
-        // A table remembers its position in the other file, so it is made anew.
+        // A cloned table would keep its position from the other file, so create a new one.
         let new = || if item.is_table() { Item::Table(Table::new()) } else { item.clone() };
         let existing = table.entry(key).or_insert_with(new).as_table_like_mut();
         if let Some((existing, desired)) = existing.zip(item.as_table_like()) {
@@ -189,11 +175,12 @@ fn add_missing(table: &mut dyn TableLike, desired: &dyn TableLike) {
     }
 }
 
-/// Returns the texts that a config file may have once a `key` such as `groups.web.group_env` is set to what a person has `typed`. That is
-/// a value of TOML, or else a text, or else a list with commas: the reader of the file knows which one the key takes.
+/// Sets a `key` such as `groups.web.group_env` to what the user has `typed`, and returns one
+/// candidate file for each interpretation: a TOML value, a string, or a comma-separated list. Only
+/// the config parser knows which type the key takes.
 ///
 /// # Errors
-/// The text is not TOML, or the key is inside something that is no table.
+/// The text is not TOML, or a parent of the key is not a table.
 pub fn with_value(text: &str, key: &str, typed: &str) -> Result<Vec<String>, String> {
     let list = typed.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     let values = typed.trim().parse::<Value>().into_iter().chain([typed.into(), list]);
@@ -214,22 +201,19 @@ pub fn with_value(text: &str, key: &str, typed: &str) -> Result<Vec<String>, Str
     values.map(with).collect()
 }
 
-/// Returns the text of a config file without a key or a table; `None` if it has no such key.
-///
-/// # Errors
-/// The text is not TOML.
+/// Removes a key or a table. Returns `None` if the key does not exist.
 pub fn without_key(text: &str, key: &str) -> Result<Option<String>, TomlError> {
     let mut document: DocumentMut = text.parse()?;
     let Some((table, name)) = parent_table(&mut document, key) else { return Ok(None) };
     let above = table.key(name).and_then(|it| it.leaf_decor().prefix()).cloned();
     let Some(removed) = table.remove(name) else { return Ok(None) };
-    // The lines above the first key are all the comments at the top of the file.
+    // The file's header comment is attached to the first key, and must survive its removal.
     let above = removed.as_table().map_or(above, |it| it.decor().prefix().cloned());
     let comments = above.as_ref().and_then(|it| it.as_str()).filter(|it| text.starts_with(it));
     Ok(Some(format!("{}{document}", comments.unwrap_or_default())))
 }
 
-/// Returns the table of a key with dots, and its last part. Missing tables are made.
+/// Returns the table that holds a dotted key, and the key's last part. Creates missing tables.
 fn parent_table<'a, 'k>(
     document: &'a mut DocumentMut,
     key: &'k str,
@@ -247,10 +231,6 @@ fn parent_table<'a, 'k>(
     Some((table, name))
 }
 
-/// Returns the text of a config file without a group.
-///
-/// # Errors
-/// The text is not TOML.
 pub fn without_group(text: &str, group: &GroupName) -> Result<String, TomlError> {
     let mut document: DocumentMut = text.parse()?;
     if let Some(groups) = document.get_mut("groups").and_then(Item::as_table_like_mut) {
@@ -259,11 +239,8 @@ pub fn without_group(text: &str, group: &GroupName) -> Result<String, TomlError>
     Ok(document.to_string())
 }
 
-/// Returns the text of a config file whose node reads the backend of a group in HAProxy, at another stats `socket` if one is
+/// Makes the node read a group's HAProxy backend, through a different stats `socket` if one is
 /// given.
-///
-/// # Errors
-/// The text is not TOML.
 pub fn with_balancer(
     text: &str,
     group: &GroupName,
@@ -273,18 +250,13 @@ pub fn with_balancer(
     edit_document(text, |document| put_balancer(document, "groups", group, backend, socket))
 }
 
-/// Returns the text of a config file whose node steers nginx for a group.
-///
-/// # Errors
-/// The text is not TOML.
+/// Makes the node manage nginx's upstream for a group.
 pub fn with_nginx(text: &str, group: &GroupName) -> Result<String, TomlError> {
     edit_document(text, |document| put_balancer(document, "nginx", group, group.as_str(), None))
 }
 
-/// Returns the text of a config file in which the list or the table at `key` lacks a group. One that is then empty goes.
-///
-/// # Errors
-/// The text is not TOML.
+/// Removes a group from the list or table at `key`. The key itself is removed if that leaves it
+/// empty.
 pub fn without_entry(text: &str, key: &str, group: &GroupName) -> Result<String, TomlError> {
     let mut document: DocumentMut = text.parse()?;
     let Some(item) = parent_table(&mut document, key).and_then(|(table, name)| table.get_mut(name))

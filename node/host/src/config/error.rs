@@ -1,16 +1,15 @@
-//! Errors in a config. Each message is one line that says where the mistake is and what to do.
+//! Configuration errors. Each message is one line that says where the mistake is and how to fix it.
 
 use core::fmt;
 use std::path::PathBuf;
 
 use crate::config::key_table::KEYS;
 
-/// Source of a setting. A later variant overrides an earlier one.
+/// Where a setting comes from. A later variant overrides an earlier one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SettingSource {
-    /// Default value.
     Default,
-    /// The config file, at this line (from 1).
+    /// The config file, with a 1-based line number.
     File(PathBuf, usize),
     /// The environment variable of this name.
     Env(String),
@@ -29,53 +28,37 @@ impl fmt::Display for SettingSource {
     }
 }
 
-/// Reason why a config cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The config file cannot be read.
     #[error("{}: the config file cannot be read: {error}", path.display())]
-    Read {
-        /// The config file.
-        path: PathBuf,
-        /// System error.
-        error: std::io::Error,
-    },
+    Read { path: PathBuf, error: std::io::Error },
     /// The config file is not valid TOML.
     #[error("{at}: {message}")]
     Syntax {
-        /// The line where reading stopped.
+        /// The line where parsing stopped.
         at: SettingSource,
-        /// Message of the parser.
         message: String,
     },
-    /// A key is unknown.
     #[error("{at}: unknown key \"{key}\"{}", hint(*nearest))]
     UnknownKey {
-        /// Place of the key.
         at: SettingSource,
-        /// Key as written, with the tables that it is in.
+        /// The key as written, including its parent tables.
         key: String,
         /// Most similar known key.
         nearest: Option<&'static str>,
     },
-    /// A value has the wrong type.
     #[error("{at}: {key} is {found}, and must be {expected}")]
     Type {
-        /// Place of the value.
         at: SettingSource,
-        /// The key.
         key: String,
         /// Expected type, with an example.
         expected: &'static str,
-        /// Value that was found.
         found: String,
     },
-    /// A value has the right type and cannot be used.
+    /// A value has the right type, but is invalid.
     #[error("{at}: {key}: {why}")]
     Value {
-        /// Place of the value.
         at: SettingSource,
-        /// The key.
         key: String,
         /// Explanation of the mistake, with a value that would work.
         why: String,

@@ -1,4 +1,5 @@
-//! Parser of the config file: TOML whose keys and types are checked against the table of keys.
+//! Parses the config file, which is TOML. Keys and types are checked against `KEYS`, and errors
+//! carry line numbers.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,7 @@ type Groups = BTreeMap<GroupName, RawGroupConfig>;
 type Notifications = BTreeMap<String, NotificationConfig>;
 type Gates = BTreeMap<GateName, GateConfig>;
 
-/// Tables of the file whose names the administrator chooses.
+/// The tables whose entries the admin names, such as `[groups.web]`. `KEYS` does not cover them.
 #[derive(Default)]
 pub(super) struct NamedTables {
     pub(super) groups: Groups,
@@ -460,7 +461,11 @@ impl Parser<'_> {
                         Some(self.parse_list(&key, value, notification::parse_event_kinds)?)
                 }
                 _ => {
-                    return Err(self.unknown_key(name, key, nearest(key_name, &notification::KEYS)));
+                    return Err(self.unknown_key(
+                        name,
+                        key,
+                        nearest(key_name, &notification::KEYS),
+                    ));
                 }
             }
         }
@@ -472,7 +477,8 @@ impl Parser<'_> {
         })
     }
 
-    /// Reads a number of at least 1. Inventories of Ansible give it as a text.
+    /// Reads a number of at least 1. A string is accepted too, because Ansible inventories produce
+    /// one.
     fn count(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<f64, ConfigError> {
         let number = match value.get_ref() {
             DeValue::Integer(number) => Some(number.as_str()),
@@ -483,7 +489,7 @@ impl Parser<'_> {
         number.ok_or_else(|| self.type_error(key, value, "a number of at least 1, such as 100"))
     }
 
-    /// Reads a port. People also write it in quotes, as in `vars`.
+    /// Reads a port. Users also write it in quotes, as in `vars`.
     fn port(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<u16, ConfigError> {
         let text = match value.get_ref() {
             DeValue::Integer(number) => Some(number.as_str()),
@@ -545,7 +551,7 @@ impl Parser<'_> {
         items.iter().map(|item| self.parse(key, item, parse)).collect()
     }
 
-    /// Reads a table of texts.
+    /// Reads a table of strings. Integers and booleans are converted.
     fn string_table(
         &self,
         key: &str,
@@ -558,7 +564,7 @@ impl Parser<'_> {
                 DeValue::String(text) => text.to_string(),
                 DeValue::Integer(number) if number.radix() == 10 => number.as_str().to_owned(),
                 DeValue::Boolean(switch) => switch.to_string(),
-                // 1.10 is not the text "1.1".
+                // Floats are rejected, because 1.10 would turn into "1.1".
                 _ => {
                     return Err(self.type_error(
                         &format!("{key}.{name}"),

@@ -1,4 +1,5 @@
-//! Gates that this node measures: the tables `[gates.NAME]` of the config file.
+//! The tables `[gates.NAME]` of the config file. A gate is a check that this node runs during a
+//! rollout, to decide whether the release is good.
 
 use core::fmt;
 use core::str::FromStr;
@@ -7,12 +8,10 @@ use std::time::Duration;
 use baton_base::limits::GATE_TIMEOUT_MAX;
 use baton_spec::duration;
 
-/// Gate that this node measures.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GateConfig {
-    /// Measurement to make.
     pub check: GateCheck,
-    /// Time limit of one measurement.
+    /// Timeout of one measurement.
     pub timeout: Duration,
 }
 
@@ -23,14 +22,13 @@ pub enum GateCheck {
     Prometheus(PrometheusCheck),
     /// Command whose exit code is the result.
     Command(Vec<String>),
-    /// Address that answers with a status of 200 to 299 if the release is good.
+    /// URL that responds with a 2xx status if the release is good.
     Http(String),
 }
 
 /// Query of a Prometheus server, with the conditions for its result.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PrometheusCheck {
-    /// Address of the server.
     pub server: String,
     /// Query for one number, which says how good the release is.
     pub query: String,
@@ -40,11 +38,12 @@ pub struct PrometheusCheck {
     pub fail: Threshold,
     /// Query for the number of requests to a set of servers.
     pub requests: String,
-    /// Number of requests that both the updated servers and the others must have had.
+    /// Minimum number of requests that both the updated servers and the other servers must have
+    /// served.
     pub min_requests: f64,
 }
 
-/// Condition for a number, such as `< 0.01`.
+/// A comparison with a fixed limit, such as `< 0.01`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Threshold {
     comparison: Comparison,
@@ -69,7 +68,6 @@ impl Comparison {
 }
 
 impl Threshold {
-    /// Returns whether the condition holds for `number`.
     pub fn is_met(self, number: f64) -> bool {
         match self.comparison {
             Comparison::Less => number < self.limit,
@@ -102,7 +100,7 @@ impl fmt::Display for Threshold {
     }
 }
 
-/// Keys of `[gates.NAME]`, as they were written.
+/// The keys of `[gates.NAME]` as written, before validation.
 #[derive(Default)]
 pub(super) struct RawGateConfig {
     pub(super) prometheus: Option<String>,
@@ -129,17 +127,15 @@ pub(super) const KEYS: [&str; 9] = [
     "timeout",
 ];
 
-/// Default time limit of a query or request.
+/// Default timeout of a Prometheus query or an HTTP request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Default time limit of a command.
+/// Default timeout of a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl RawGateConfig {
-    /// Returns the gate.
-    ///
-    /// # Errors
-    /// Keys are missing or contradict each other.
+    /// Validates the keys and applies the defaults. Fails if keys are missing or contradict each
+    /// other.
     pub(super) fn resolve(self) -> Result<GateConfig, &'static str> {
         let has_query_keys = [&self.query, &self.requests].into_iter().any(Option::is_some)
             || [self.pass, self.fail].into_iter().any(|it| it.is_some())
@@ -172,7 +168,7 @@ impl RawGateConfig {
     }
 }
 
-/// Parses the address of a server.
+/// Validates an HTTP or HTTPS URL, and removes trailing slashes.
 pub(super) fn parse_url(text: &str) -> Result<String, String> {
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
     match rest.filter(|rest| !rest.is_empty() && !text.contains(char::is_whitespace)) {
@@ -183,7 +179,6 @@ pub(super) fn parse_url(text: &str) -> Result<String, String> {
     }
 }
 
-/// Parses a time limit.
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     duration::parse(text).map_err(|error| error.to_string())
 }

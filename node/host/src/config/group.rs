@@ -1,4 +1,7 @@
-//! Settings of one node for one group: the table `[groups.NAME]` of the config file.
+//! The table `[groups.NAME]` of the config file: how this node runs the service of one group.
+//!
+//! An adopted service runs under a systemd unit that the admin wrote. For any other service, baton
+//! generates the unit.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,36 +29,40 @@ pub struct GroupConfig {
     pub workers: Vec<String>,
     /// Names of adopted units that restart together with the service, while the server is drained.
     pub together: Vec<String>,
-    /// Whether the directory of an adopted service shows its release to the other programs of the server.
+    /// Whether other processes on the server see the release in the directory of an adopted
+    /// service.
     pub show_release: bool,
-    /// Record of the adopted units that baton has replaced by its own.
+    /// File that records the adopted units which baton has replaced with generated ones.
     pub converted: Option<PathBuf>,
-    /// Program or unit that has the group's port, and passes the requests on to the service.
+    /// The executable or unit that listens on the group's port and forwards requests to the
+    /// service.
     pub port_owner: Option<String>,
-    /// Rights of containers; `None` if this server runs no images for the group.
+    /// Container settings, or `None` if this server runs no images for the group.
     pub container: Option<ContainerConfig>,
     /// Units that are reloaded after a release of files has been switched.
     pub reload: Vec<String>,
-    /// Programs that baton has set up to serve the group's files.
+    /// The kind of site that baton has set up to serve the group's files.
     pub site: Option<SiteKind>,
-    /// Whether the administrator has chosen the directory. Only `node.toml` can then name paths of `persist`.
+    /// Whether the admin chose the directory. In that case only `node.toml` can set the `persist`
+    /// paths.
     pub has_custom_directory: bool,
     /// Whether the service gets the variables that the mesh has for the group.
     pub takes_group_env: bool,
     /// Keys of the group's definition in the mesh that this server overrides.
     pub overridden: Vec<&'static str>,
-    /// Paths of `persist` that the mesh has for the group.
+    /// The `persist` paths from the group's definition in the mesh.
     pub group_persist: Vec<PathBuf>,
-    /// Directory that the service had before the mesh gave it `persist`. Builds of that time have written this path into their files.
+    /// The service's directory from before the mesh gave it `persist` paths. Builds from that time
+    /// contain this path in their files.
     pub former_directory: Option<PathBuf>,
 }
 
-/// Settings of the second slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SecondSlot {
     /// Ports of the first slot and of the second.
     pub ports: [u16; 2],
-    /// Whether both instances serve on a socket with the first port. The second port is then only for trials.
+    /// Whether both instances serve from one socket on the first port. The second port is then used
+    /// only to try out a new release.
     pub shares_socket: bool,
 }
 
@@ -69,7 +76,8 @@ impl GroupConfig {
             || self.side_by_side() == Some(SideBySide::Socket)
     }
 
-    /// Returns the paths of the group's `persist` to which this server has not consented, because it has a directory of its own.
+    /// Returns the mesh's `persist` paths that do not apply on this server, because its admin chose
+    /// the directory and did not list them.
     pub fn ignored_persist_paths(&self) -> Vec<PathBuf> {
         let is_kept = |path: &&PathBuf| {
             self.container.is_some() || self.unit.persist.iter().any(|it| path.starts_with(it))
@@ -87,7 +95,7 @@ impl GroupConfig {
         self.together.iter().map(|name| self.unit.with_name(name))
     }
 
-    /// Returns the names of the units of all slots, and of the further units that the server names.
+    /// Returns the unit names of all slots, of the adopted workers, and of the `together` units.
     pub fn unit_names(&self) -> Vec<String> {
         let slots = self.slots().map(|slot| self.slot_unit(slot).name);
         slots.chain(self.workers.clone()).chain(self.together.clone()).collect()
@@ -105,18 +113,18 @@ impl GroupConfig {
         (self.site == Some(SiteKind::Php)).then(|| self.unit.with_name(&name))
     }
 
-    /// Returns the slots of the service.
     pub fn slots(&self) -> impl Iterator<Item = Slot> + use<> {
         Slot::BOTH.into_iter().take(1 + usize::from(self.second.is_some()))
     }
 
-    /// Returns the way to the second slot.
+    /// Returns how requests reach the second slot, or `None` if there is only one slot.
     pub fn side_by_side(&self) -> Option<SideBySide> {
         let SecondSlot { ports: [_, port], shares_socket } = self.second?;
         Some(if shares_socket { SideBySide::Socket } else { SideBySide::Port(port) })
     }
 
-    /// Returns the unit of a slot. Both slots of an adopted service are instances of one template, named by their ports.
+    /// Returns the unit of a slot. Both slots of an adopted service are instances of one template,
+    /// named by their ports.
     pub fn slot_unit(&self, slot: Slot) -> UnitConfig {
         let first = &self.unit.name;
         let name = match (slot, self.second, first.split_once('@')) {
@@ -130,7 +138,7 @@ impl GroupConfig {
     }
 }
 
-/// Keys of `[groups.NAME]`, as they were written.
+/// The keys of `[groups.NAME]` as written, before defaults are applied.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RawGroupConfig {
     pub(super) vars: BTreeMap<String, String>,
@@ -181,7 +189,6 @@ pub(super) const KEYS: [&str; 20] = [
     "socket",
 ];
 
-/// Parses the name of the program that has a group's port.
 pub(super) fn parse_port_owner(text: &str) -> Result<String, String> {
     match text.trim() {
         name if name.is_empty() || name.starts_with('/') => {
@@ -192,7 +199,7 @@ pub(super) fn parse_port_owner(text: &str) -> Result<String, String> {
 }
 
 impl RawGroupConfig {
-    /// Refuses keys that contradict each other, with the reason.
+    /// Rejects keys that contradict each other.
     pub(super) fn check(&self) -> Result<(), &'static str> {
         self.check_container()?;
         self.check_adoption()?;
@@ -274,8 +281,8 @@ impl RawGroupConfig {
         }
     }
 
-    /// Returns the settings with their defaults. A service without a directory of its own finds its files where the
-    /// administrator finds them too.
+    /// Applies the defaults. Without a configured `directory`, the service uses the group's
+    /// `current` link, where the admin also finds the files.
     pub(super) fn resolve(self, group: &GroupName, data_dir: &Path) -> GroupConfig {
         let default_directory = || baton_files::paths::current_link(data_dir, group);
         let second = self.second().unwrap_or_default(); // `check` has refused errors
@@ -314,7 +321,8 @@ impl RawGroupConfig {
     }
 }
 
-/// Checks the variable `port`. A text that is no number stays as it is, because a release may use it for anything.
+/// Validates the variable `port`. A value that is not a number is left unchanged, because a release
+/// may use it for anything.
 pub(super) fn parse_port_variable(text: &str) -> Result<String, String> {
     let digits = text.trim();
     if digits.is_empty() || !digits.bytes().all(|it| it.is_ascii_digit()) {

@@ -1,4 +1,5 @@
-//! Commands that a node runs at the steps of a service: the table `[groups.NAME.hooks]` of the config file.
+//! The table `[groups.NAME.hooks]` of the config file: commands that a node runs at certain points
+//! of a service's lifecycle.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,22 +10,21 @@ use baton_rollout::agent::controller::TrafficHook;
 /// Names of the keys, for suggestions.
 pub(super) const KEYS: [&str; 4] = ["before_drain", "before_start", "after_ready", "timeout"];
 
-/// Default time limit. It is shorter than that of a drain, so that a drain that fails can name the hook's error.
+/// Shorter than the drain timeout, so that a failed drain can report the hook's error.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Step at which a command runs.
+/// The point at which a hook runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hook {
-    /// The service is to get no more requests.
+    /// The service is about to stop receiving requests.
     BeforeDrain,
     /// baton is about to start a release.
     BeforeStart,
-    /// The service is ready, and is to get requests.
+    /// The service is ready, and about to receive requests.
     AfterReady,
 }
 
 impl Hook {
-    /// Returns the hook with this key.
     pub(super) fn from_key(key: &str) -> Option<Self> {
         [Self::BeforeDrain, Self::BeforeStart, Self::AfterReady]
             .into_iter()
@@ -51,10 +51,9 @@ impl From<TrafficHook> for Hook {
     }
 }
 
-/// Hooks of one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HooksConfig {
-    /// Program and arguments of each hook.
+    /// The command line of each hook.
     pub commands: BTreeMap<Hook, Vec<String>>,
     /// Timeout of each hook.
     pub timeout: Duration,

@@ -1,14 +1,13 @@
-//! Table of all config keys. The file, the environment, the defaults and the example are read and written by
-//! it.
+//! The table of all fixed config keys. It drives the parsing of the file and the environment, the
+//! defaults, and the example config.
 
 /// Type of a key's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueType {
-    /// Text.
     Text,
-    /// True or false.
     Switch,
-    /// List of texts. The environment and the command line separate them by commas.
+    /// List of strings. In the environment and on the command line, the items are separated by
+    /// commas.
     List,
 }
 
@@ -22,13 +21,12 @@ impl ValueType {
     }
 }
 
-/// Definition of a config key.
 pub struct ConfigKey {
     /// Name in the file. A dot separates the table from the key.
     pub name: &'static str,
-    /// Type of the value.
     pub value_type: ValueType,
-    /// Default, as in an environment variable. `None` if derived or not set.
+    /// The default, in the syntax of an environment variable. `None` if the value is derived or
+    /// unset.
     pub default: Option<&'static str>,
     /// Example value that differs from the default.
     pub sample: &'static str,
@@ -60,7 +58,8 @@ impl ConfigKey {
     }
 }
 
-/// Key with the join token itself, as the first release had it. It is in no example, because a file keeps a token safer.
+/// Key that holds the join token itself, for configs of baton's first release. The example omits
+/// it, because a token is safer in its own file.
 pub(super) const TOKEN: ConfigKey =
     ConfigKey { name: "token", value_type: ValueType::Text, default: None, sample: "", doc: &[] };
 
@@ -293,7 +292,7 @@ pub const KEYS: &[ConfigKey] = &[
     },
 ];
 
-/// Returns whether the file has keys in a table `name`.
+/// Returns whether `name` is a table of fixed keys, such as `balancer`.
 pub(super) fn is_table(name: &str) -> bool {
     KEYS.iter().any(|key| key.name.strip_prefix(name).is_some_and(|rest| rest.starts_with('.')))
 }

@@ -1,4 +1,5 @@
-//! Settings of all layers, each over the one before: defaults, file, environment, flags.
+//! Merges the layers of configuration. Each layer overrides the previous one: defaults, file,
+//! environment, flags.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,6 @@ impl Layers {
         self.0.insert(key.name, (value, at));
     }
 
-    /// Returns the defaults.
     pub(super) fn defaults() -> Result<Self, ConfigError> {
         let mut layers = Self::default();
         for key in key_table::all() {
@@ -79,7 +79,7 @@ impl Layers {
         self.0.get(key).map_or(SettingSource::Default, |(_, at)| at.clone())
     }
 
-    /// Parses the key's text by `read`; `None` if the key is not set.
+    /// Parses the key's value with `read`. Returns `None` if the key is not set.
     pub(super) fn text<T>(
         &self,
         key: &str,
@@ -106,7 +106,7 @@ impl Layers {
         })
     }
 
-    /// Parses each of the key's texts by `read`.
+    /// Parses each item of a list with `read`.
     pub(super) fn list<T>(
         &self,
         key: &str,

@@ -1,8 +1,9 @@
-//! Configuration: one file, and what overrides it.
+//! The node's configuration: `node.toml` and its overrides.
 //!
-//! The table [`KEYS`] defines every key, with its default and its description. The file, the environment
-//! (`BATON_<KEY>`), the command line's flags and the commented example follow the table. Flags override the
-//! environment, which overrides the file, which overrides the defaults.
+//! The table [`KEYS`] defines every key, with its default and its description. The keys of the
+//! file, the environment variables (`BATON_<KEY>`), the command-line flags and the commented
+//! example are all derived from that table. Flags override the environment, which overrides the
+//! file, which overrides the defaults.
 
 mod container;
 mod definitions;
@@ -48,7 +49,7 @@ pub use unit::{UnitConfig, UnitEnvironment, UnitOrigin};
 use file::NamedTables;
 use layers::Layers;
 
-/// Longest path of a unix socket in bytes: `sun_path` less the zero at its end.
+/// Maximum length of a Unix socket path: the size of `sun_path`, minus the terminating NUL.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 /// Configuration of one node.
@@ -56,15 +57,14 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 pub struct Config {
     /// Directory of keys, state and releases.
     pub data_dir: PathBuf,
-    /// Name of this node.
     pub name: NodeName,
     /// Address that other nodes connect to.
     pub listen: SocketAddr,
-    /// Addresses (`host:port`) for other nodes. If empty, the node derives them from its own.
+    /// Addresses (`host:port`) announced to other nodes. If empty, the node derives them from its
+    /// local addresses.
     pub advertise: Vec<String>,
-    /// File with the join token.
     pub token_file: Option<TokenFile>,
-    /// Join token that was given as such, and not in a file.
+    /// Join token that was given directly instead of in a file.
     pub token: Option<JoinToken>,
     /// Failure domain of the node.
     pub zone: Option<ZoneName>,
@@ -78,15 +78,14 @@ pub struct Config {
     pub api_socket: PathBuf,
     /// Directory with a subdirectory for the shim of each service.
     pub run_dir: PathBuf,
-    /// Addresses (`host:port`) of nodes to ask first.
+    /// Addresses (`host:port`) of the nodes to contact first.
     pub bootstrap: Vec<String>,
-    /// Limits of the rate at which releases travel.
+    /// Rate limits for transferring releases.
     pub bandwidth: Bandwidth,
-    /// Load balancer beside the node.
     pub balancer: BalancerConfig,
     /// Settings of this node for each of its groups.
     pub groups: BTreeMap<GroupName, GroupConfig>,
-    /// Sources of these settings.
+    /// The inputs from which `groups` is resolved.
     pub sources: GroupSources,
     /// Groups whose Dockerfiles may be built here, each with its engine.
     pub builds: BTreeMap<GroupName, ContainerEngine>,
@@ -98,47 +97,46 @@ pub struct Config {
     pub notifications: BTreeMap<String, NotificationConfig>,
 }
 
-/// Ways in which a node informs people and their tools.
+/// Settings of the web page, the metrics and the log.
 #[derive(Clone, Debug)]
 pub struct MonitoringConfig {
     /// Address of the web page; `None` if it is off.
     pub web_listen: Option<SocketAddr>,
-    /// Host names under which browsers may ask for the page.
+    /// Host names under which browsers may request the page.
     pub web_names: Vec<String>,
-    /// Whether only people who have signed in see the page; `None` leaves that to the age of the installation.
+    /// Whether the page requires signing in. With `None`, the default depends on the age of the
+    /// installation.
     pub web_sign_in: Option<bool>,
     /// Address that offers only the metrics; `None` if it is off.
     pub metrics_listen: Option<SocketAddr>,
-    /// Silence after which a server, or the leader, is reported as lost.
+    /// How long a server, or the leader, must be unreachable before it is reported as lost.
     pub lost_after: Duration,
-    /// Format of the daemon's log.
     pub log_format: LogFormat,
 }
 
 /// Format of the daemon's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// Entries with fields if the standard error leads to journald, and text otherwise.
+    /// Structured entries if standard error goes to journald, and text otherwise.
     Auto,
-    /// Lines of text.
     Text,
-    /// Lines of JSON.
     Json,
 }
 
-/// Least value of `lost_after`. An election must fit into it.
+/// Minimum of `lost_after`, which must leave time for an election.
 const LOST_AFTER_MIN: Duration = Duration::from_secs(5);
 
-/// Load balancer beside a node.
+/// Settings for a load balancer on the same machine as the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BalancerConfig {
     /// HAProxy's stats socket.
     pub haproxy: PathBuf,
-    /// HAProxy backend of each group whose servers the balancer has. If empty, the balancer is not read.
+    /// The HAProxy backend of each group. If empty, the node does not read HAProxy's state.
     pub backends: BTreeMap<GroupName, String>,
-    /// Whether the node changes the servers of the backends that `--apply` has given to it.
+    /// Whether the node updates the server lists of the backends that `--apply` has put under its
+    /// management.
     pub manages_backends: bool,
-    /// Groups whose servers are in the nginx beside this node.
+    /// Groups that the local nginx balances.
     pub nginx: BTreeSet<GroupName>,
 }
 
@@ -151,12 +149,12 @@ impl BalancerConfig {
 }
 
 impl Config {
-    /// Reads the file, if one is named, and lays the environment and then the flags over it. `env` returns the value
-    /// of a variable, and `flag` the one that the command line gives to a key. Both separate the items of a list by
-    /// commas.
+    /// Reads the file, if one is given, and applies the environment and then the flags on top.
+    /// `env` returns the value of a variable, and `flag` returns the command-line value for a key.
+    /// In both, list items are separated by commas.
     ///
     /// # Errors
-    /// See [`ConfigError`]. Each message says in one line where the mistake is and how to correct it.
+    /// Each message is one line that says where the mistake is and how to correct it.
     pub fn load(
         path: Option<&Path>,
         env: impl Fn(&str) -> Option<String>,
@@ -169,10 +167,7 @@ impl Config {
         Self::build(&layers, tables.unwrap_or_default())
     }
 
-    /// Returns the configuration that a daemon would have with this `node.toml`.
-    ///
-    /// # Errors
-    /// The daemon would refuse it.
+    /// Parses and validates the text of a `node.toml` as the daemon would.
     pub fn from_text(text: &str) -> Result<Self, String> {
         let failed = |error: io::Error| format!("a temporary file: {error}");
         let file =
@@ -263,7 +258,7 @@ fn error_message(error: impl std::error::Error) -> String {
     error.to_string()
 }
 
-/// Parses a join token. One of the first format is left over from before `baton migrate`, and is ignored.
+/// Parses a join token. A format 1 token is a leftover from before `baton migrate`, and is ignored.
 fn read_token(text: &str) -> Result<Option<JoinToken>, String> {
     match text.parse() {
         Err(TokenError::FormatV1) => Ok(None),
@@ -313,8 +308,8 @@ fn parse_log_format(text: &str) -> Result<LogFormat, String> {
     }
 }
 
-/// Parses a group and the backend with its servers: `web`, `web=shop`, or with further backends `web=shop+api`. The backend's name goes into a
-/// command to HAProxy, and so has only the characters that HAProxy allows.
+/// Parses a group and its backends: `web`, `web=shop` or `web=shop+api`. A backend's name is sent
+/// to HAProxy in a command, so it may contain only the characters that HAProxy allows.
 fn parse_backend(text: &str) -> Result<(GroupName, String), String> {
     let (group, backend) = text.split_once('=').unwrap_or((text, text));
     let group = group.parse().map_err(error_message)?;
@@ -325,7 +320,7 @@ fn parse_backend(text: &str) -> Result<(GroupName, String), String> {
     Ok((group, backend.to_owned()))
 }
 
-/// Checks a `host:port`. An IPv6 address stands in brackets.
+/// Validates a `host:port`. An IPv6 address must be in brackets.
 fn parse_host_and_port(text: &str) -> Result<String, String> {
     let valid = text.rsplit_once(':').is_some_and(|(host, port)| {
         let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
@@ -360,7 +355,6 @@ fn api_socket(layers: &Layers, data_dir: &Path) -> Result<PathBuf, ConfigError> 
 /// File with a join token. The node deletes it once it is a member.
 #[derive(Clone, Debug)]
 pub struct TokenFile {
-    /// Path of the file.
     pub path: PathBuf,
     /// Token in the file; `None` if there is no file, as after the first start.
     pub token: Option<JoinToken>,

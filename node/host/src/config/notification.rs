@@ -1,4 +1,5 @@
-//! Destinations of notifications: the tables `[notifications.NAME]` of the config file.
+//! The tables `[notifications.NAME]` of the config file: where this node sends notifications, and
+//! for which events.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -7,34 +8,29 @@ use baton_base::collect::CollectTree as _;
 use baton_base::text::nearest;
 use baton_rollout::monitor::event::EventKind;
 
-/// Destination, and the events that it gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotificationConfig {
-    /// Way in which an event is sent.
     pub channel: NotificationChannel,
-    /// Kinds of events to send.
     pub events: BTreeSet<EventKind>,
 }
 
-/// Way in which an event is sent.
+/// How a notification is delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotificationChannel {
     /// POST request with JSON.
     Webhook {
-        /// Address of the request, which is often a secret.
+        /// The URL, which is often a secret.
         address: String,
-        /// Form of the JSON.
         format: WebhookFormat,
-        /// Further headers of the request.
+        /// Extra request headers.
         headers: Vec<String>,
     },
-    /// E-mail.
     Email(EmailConfig),
-    /// Program and its arguments.
+    /// An executable and its arguments.
     Command(Vec<String>),
 }
 
-/// Form of a webhook's JSON.
+/// Format of a webhook's JSON body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WebhookFormat {
     /// The event, as in the API.
@@ -45,21 +41,19 @@ pub enum WebhookFormat {
     Teams,
 }
 
-/// Recipients of an e-mail, and the server that takes it.
+/// Settings for sending notifications by email.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EmailConfig {
-    /// Recipients.
     pub to: Vec<String>,
-    /// Sender.
     pub from: String,
     /// Address of the mail server: `smtp://HOST:PORT` or `smtps://HOST`.
     pub server: String,
-    /// User at that server, and the file with the password.
+    /// The SMTP user name, and the file that holds the password.
     pub login: Option<(String, PathBuf)>,
 }
 
 impl NotificationChannel {
-    /// Returns a text that is the same on all servers whose messages reach the same people.
+    /// Returns a string that is equal on all servers whose notifications reach the same recipients.
     pub fn identity(&self) -> String {
         match self {
             Self::Webhook { address, .. } => address.clone(),
@@ -69,7 +63,7 @@ impl NotificationChannel {
     }
 }
 
-/// Keys of `[notifications.NAME]`, as they were written.
+/// The keys of `[notifications.NAME]` as written, before validation.
 #[derive(Default)]
 pub(super) struct RawNotificationConfig {
     pub(super) webhooks: Vec<(WebhookFormat, String)>,
@@ -98,14 +92,12 @@ pub(super) const KEYS: [&str; 11] = [
     "events",
 ];
 
-/// Mail server if none is named.
+/// The default mail server.
 const LOCAL_SMTP: &str = "smtp://localhost:25";
 
 impl RawNotificationConfig {
-    /// Returns the destination.
-    ///
-    /// # Errors
-    /// Keys are missing or contradict each other.
+    /// Validates the keys and applies the defaults. Fails if keys are missing or contradict each
+    /// other.
     pub(super) fn resolve(self) -> Result<NotificationConfig, &'static str> {
         let Self { webhooks, headers, email, from, smtp, user, password_file, command, events } =
             self;
@@ -138,7 +130,7 @@ impl RawNotificationConfig {
     }
 }
 
-/// Parses the name of a kind of events, `trouble`, or `all`.
+/// Parses the name of an event kind, or one of the shorthands `trouble` and `all`.
 pub(super) fn parse_event_kinds(text: &str) -> Result<Vec<EventKind>, String> {
     let is_selected = |kind: &EventKind| {
         text == "all" || (text == "trouble" && kind.needs_attention()) || kind.to_string() == text
@@ -163,7 +155,6 @@ pub(super) fn parse_webhook(text: &str) -> Result<String, String> {
         .ok_or_else(|| "write an address such as https://HOST/PATH".to_owned())
 }
 
-/// Parses a header of a request.
 pub(super) fn parse_header(text: &str) -> Result<String, String> {
     let is_valid = text.contains(": ") && !text.contains(char::is_control);
     is_valid
@@ -171,7 +162,6 @@ pub(super) fn parse_header(text: &str) -> Result<String, String> {
         .ok_or_else(|| "write each header as \"Name: value\"".to_owned())
 }
 
-/// Parses the address of a mail server.
 pub(super) fn parse_mail_server(text: &str) -> Result<String, String> {
     let is_valid =
         ["smtp://", "smtps://"].iter().any(|it| text.starts_with(it)) && is_one_word(text);
@@ -180,7 +170,6 @@ pub(super) fn parse_mail_server(text: &str) -> Result<String, String> {
     is_valid.then(|| text.to_owned()).ok_or_else(reason)
 }
 
-/// Parses an e-mail address.
 pub(super) fn parse_email_address(text: &str) -> Result<String, String> {
     let is_valid = text.contains('@') && text.is_ascii() && is_one_word(text);
     let reason = || format!("\"{text}\" is not an e-mail address: write NAME@DOMAIN");

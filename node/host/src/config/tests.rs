@@ -1,4 +1,4 @@
-//! Tests of the config as people see it: defaults, precedence and error messages.
+//! Tests of the config as users see it: defaults, precedence and error messages.
 
 use std::fs;
 
@@ -12,7 +12,7 @@ use super::*;
 
 const NONE: fn(&str) -> Option<String> = |_| None;
 
-/// Loads a config file of this text.
+/// Loads a config file with this content.
 fn load(text: &str) -> Result<Config, ConfigError> {
     load_with(text, NONE, NONE)
 }
@@ -28,7 +28,7 @@ fn load_with(
     Config::load(Some(&path), env, flag)
 }
 
-/// Returns the error of a file's text, without the test's directory.
+/// Returns the error message for a config file, without the file's temporary path.
 fn error(text: &str) -> String {
     let error = load(text).unwrap_err().to_string();
     assert!(!error.contains('\n'), "one line: {error}");

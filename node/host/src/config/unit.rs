@@ -1,4 +1,5 @@
-//! Systemd unit that runs the service of a group.
+//! Settings of the systemd unit that runs a group's service, and validation of the values that end
+//! up in a unit file.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -8,53 +9,51 @@ use baton_base::id::GroupName;
 /// Longest name of a unit (`UNIT_NAME_MAX` in systemd).
 const NAME_BYTES_MAX: usize = 255;
 
-/// Systemd unit that runs the service of a group on this node. A release cannot name a unit, because its publisher
-/// could then stop any service of the server.
+/// Systemd unit that runs the service of a group on this node. A release cannot name a unit,
+/// because its publisher could then stop any service of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnitConfig {
     /// Name of the unit, such as `shop.service`.
     pub name: String,
-    /// Directory at which the service finds its files. Each process sees its release there.
+    /// Directory where the service finds its files. Each process sees its own release there.
     pub directory: PathBuf,
     /// Files and directories below `directory` that belong to the server, not to a release.
     pub persist: Vec<PathBuf>,
-    /// Writer of the unit's file.
     pub origin: UnitOrigin,
     /// Settings and secrets that the server gives to the service.
     pub environment: UnitEnvironment,
 }
 
-/// Writer of a unit's file.
+/// Who wrote a unit file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UnitOrigin {
     /// The administrator wrote the unit, and baton has adopted its service.
     Adopted,
     /// baton writes the unit, from the release's `baton.toml`.
     Generated {
-        /// User that the service runs as; `None` for one of its own.
+        /// The user that the service runs as, or `None` for a dedicated user.
         user: Option<String>,
     },
 }
 
-/// Settings and secrets of a service that its server gives to it. Their values stay out of unit files, which every local
-/// user can read.
+/// Settings and secrets that the server passes to a service. Their values stay out of unit files,
+/// which every local user can read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnitEnvironment {
-    /// File with the variables of the group, for a unit that baton has not written. All else overrides them.
+    /// File with the group's variables, for a unit that baton did not write. Every other source
+    /// overrides them.
     pub group_file: Option<PathBuf>,
     /// File with lines `NAME=value`.
     pub file: Option<PathBuf>,
-    /// Command that prints such lines. It runs before each start.
+    /// Command that prints `NAME=value` lines. It runs before each start.
     pub command: Vec<String>,
     /// Files that the service finds in `$CREDENTIALS_DIRECTORY`, by their names there.
     pub credentials: BTreeMap<String, PathBuf>,
 }
 
 impl UnitConfig {
-    /// Checks the values of the config's keys `unit`, `directory` and `persist`, for a service to adopt.
-    ///
-    /// # Errors
-    /// A value is refused, for the returned reason.
+    /// Returns the settings for a service to adopt, after validating the values of `unit`,
+    /// `directory` and `persist`.
     pub fn adopted(name: &str, directory_path: &str, persist: &[String]) -> Result<Self, String> {
         Ok(Self {
             name: parse_unit_name(name)?,
@@ -68,13 +67,14 @@ impl UnitConfig {
         })
     }
 
-    /// Whether the settings need a unit that baton writes. Without systemd, a service runs as the daemon's user.
+    /// Whether the settings need a unit that baton writes. Without systemd, a service runs as the
+    /// daemon's user.
     pub fn needs_systemd(&self) -> bool {
         let has_settings = self.environment != UnitEnvironment::default();
         !self.is_adopted() && (has_settings || self.origin != UnitOrigin::Generated { user: None })
     }
 
-    /// Returns the name without its ending.
+    /// Returns the name without `.service`.
     pub fn stem(&self) -> &str {
         self.name.strip_suffix(".service").unwrap_or(&self.name)
     }
@@ -85,17 +85,19 @@ impl UnitConfig {
         Self { name: name.to_owned(), ..self.clone() }
     }
 
-    /// Returns the beginning of the names that baton gives to the units of workers.
+    /// Returns the prefix of the unit names that baton generates for workers.
     pub fn worker_prefix(&self) -> String {
         format!("{}:worker-", self.stem())
     }
 
-    /// Returns the name for the container that this unit runs. Engines allow no colon.
+    /// Returns the name of the container that this unit runs. Container engines do not allow a
+    /// colon in names.
     pub fn container_name(&self) -> String {
         self.stem().replace(':', "__")
     }
 
-    /// Returns whether the directory of `inner` is among the files of this unit's releases.
+    /// Returns whether the directory of `inner` lies inside this unit's releases: below its
+    /// directory, and not below a `persist` path.
     pub fn covers(&self, inner: &Self) -> bool {
         let below = inner.directory.strip_prefix(&self.directory);
         below.is_ok_and(|below| !self.persist.iter().any(|kept| below.starts_with(kept)))
@@ -124,7 +126,6 @@ pub(super) fn parse_unit_name(text: &str) -> Result<String, String> {
     ))
 }
 
-/// Checks the directory of a service.
 pub(super) fn parse_directory(text: &str) -> Result<PathBuf, String> {
     let path = absolute_path(text).ok_or_else(|| {
         format!(
@@ -158,7 +159,6 @@ pub(super) fn parse_persist_path(text: &str) -> Result<PathBuf, String> {
     Err(format!("\"{text}\" is not a path inside the service's directory, such as uploads"))
 }
 
-/// Checks the name of a user.
 pub(super) fn parse_user(text: &str) -> Result<String, String> {
     let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     let starts = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
@@ -177,7 +177,7 @@ pub(super) fn parse_credential_name(text: &str) -> Result<String, String> {
     Err(format!("\"{text}\" is not the name of a credential, such as tls.key"))
 }
 
-/// Refuses characters that have a meaning in a unit file.
+/// Rejects characters that have a special meaning in a unit file.
 fn reject_special_chars(text: &str) -> Result<(), String> {
     let is_allowed =
         |c: char| !c.is_control() && !matches!(c, ' ' | ':' | '%' | '"' | '\'' | '\\' | '$');

@@ -1,8 +1,9 @@
-//! Calls of a machine that is no server. `linux.rs` describes each one.
+//! Stand-ins for the system calls in `linux.rs`, for a laptop: a machine that runs only the command
+//! line. See `linux.rs` for their documentation.
 //!
-//! A laptop packs releases in a temporary store, which works without holes and shared blocks, and need not outlast a power cut.
-//! Only a daemon makes the other calls, and the command line starts none here.
-#![allow(missing_docs)]
+//! A laptop packs releases in a temporary store, which needs neither hole punching nor reflinks,
+//! and need not survive a power cut. Only the daemon makes the other calls, and it never starts on
+//! a laptop.
 
 use std::ffi::CStr;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Calls of Linux.
+//! The Linux implementations of the platform-specific system calls.
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -15,13 +15,13 @@ use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 
 use super::Instruction;
 
-/// Whether this program can be the daemon of a server.
+/// Whether this build can run as a server's daemon.
 pub const CAN_SERVE: bool = true;
 
-/// Monotonic clock that counts sleep.
+/// Monotonic clock that keeps advancing while the machine is suspended.
 pub const SINCE_BOOT: ClockId = ClockId::Boottime;
 
-/// Makes everything durable in the file system that holds a file.
+/// Syncs the whole file system that holds `file`.
 pub fn sync_file_system(file: &File) -> io::Result<()> {
     Ok(rustix::fs::syncfs(file)?)
 }
@@ -31,8 +31,8 @@ pub fn start_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
     sync_range(file, range, libc::SYNC_FILE_RANGE_WRITE)
 }
 
-/// Waits until the disk has taken a range. This makes nothing durable. An error must not be dropped: the kernel reports a failed write
-/// only once, so the sync at the end would succeed.
+/// Waits until a range has been written to the disk, which does not make it durable. Do not ignore
+/// an error: the kernel reports a failed write only once, so the final sync would succeed.
 pub fn await_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
     match sync_range(file, range, libc::SYNC_FILE_RANGE_WAIT_BEFORE) {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
@@ -55,39 +55,42 @@ pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
     Ok(rustix::fs::fallocate(file, flags, range.start, range.end - range.start)?)
 }
 
-/// Lets `to` share the blocks of `from`.
+/// Makes `to` a reflink copy of `from`.
 pub fn share_blocks(from: &File, to: &File) -> io::Result<()> {
     Ok(rustix::fs::ioctl_ficlone(to, from)?)
 }
 
-/// Opens an entry of any kind, also a link, without access to its content.
+/// Opens an entry of any type, including a symlink, without access to its content (`O_PATH`).
 pub fn open_entry(path: &Path) -> io::Result<File> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
 }
 
-/// Opens a directory below another one, through no link and no mount. Fails before Linux 5.6.
+/// Opens a subdirectory without following a symlink or crossing a mount point. Fails before Linux
+/// 5.6.
 pub fn open_below(directory: &File, path: &Path) -> io::Result<File> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
     let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
     Ok(rustix::fs::openat2(directory, path, flags, Mode::empty(), resolve_flags)?.into())
 }
 
-/// Returns whether nobody else has a file open or waits to open it. Until the file is closed here, the kernel then lets others wait.
+/// Tries to take a write lease, which succeeds only if no other process has the file open or is
+/// waiting to open it. The kernel then blocks other openers until `file` is closed.
 #[allow(unsafe_code)] // rustix has no leases
 pub fn lease(file: &File) -> bool {
-    /// Command that libc lacks for some systems (fcntl(2)).
+    /// The libc crate does not define this fcntl(2) command for every target.
     const F_SETSIG: libc::c_int = 10;
     let descriptor = file.as_raw_fd();
     // SAFETY: the descriptor is open as long as `file` is borrowed, and no memory is passed.
     unsafe {
-        // The kernel announces a process that waits with SIGIO, which would end the daemon. SIGURG is ignored.
+        // By default the kernel signals a waiting opener with SIGIO, which would kill the daemon.
+        // SIGURG is ignored.
         libc::fcntl(descriptor, F_SETSIG, libc::SIGURG) == 0
             && libc::fcntl(descriptor, libc::F_SETLEASE, libc::F_WRLCK) == 0
     }
 }
 
-/// Makes a named pipe for this user alone.
+/// Creates a named pipe that only this user can access.
 pub fn make_pipe(path: &Path) -> rustix::io::Result<()> {
     rustix::fs::mkfifoat(CWD, path, Mode::RUSR | Mode::WUSR)
 }
@@ -97,33 +100,34 @@ pub fn resize_pipe(pipe: impl AsFd, bytes: usize) -> io::Result<()> {
     Ok(rustix::pipe::fcntl_setpipe_size(pipe, bytes).map(drop)?)
 }
 
-/// Returns a handle that stands for a process, also after its id is used again.
+/// Returns a pidfd, which keeps referring to the same process even if its ID is reused.
 pub fn open_process(pid: Pid) -> rustix::io::Result<OwnedFd> {
     rustix::process::pidfd_open(pid, PidfdFlags::empty())
 }
 
-/// Sends a signal to the process of a handle.
+/// Sends a signal through a pidfd.
 pub fn signal_process(handle: impl AsFd, signal: Signal) -> io::Result<()> {
     Ok(rustix::process::pidfd_send_signal(handle, signal)?)
 }
 
-/// Makes this process the parent of all orphans among its descendants.
+/// Makes this process a subreaper, so that its orphaned descendants become its children.
 pub fn adopt_orphans() -> io::Result<()> {
     Ok(rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?)
 }
 
-/// Sets the name that lists of processes show.
+/// Sets the name that tools such as `ps` show.
 pub fn name_process(name: &CStr) -> io::Result<()> {
     Ok(rustix::thread::set_name(name)?)
 }
 
-/// Opens a socket on which the kernel answers questions about other sockets (sock_diag(7)).
+/// Opens a netlink socket for querying the kernel about other sockets (sock_diag(7)).
 pub fn open_diagnostics() -> io::Result<OwnedFd> {
     let protocol = Some(netlink::SOCK_DIAG);
     Ok(socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, protocol)?)
 }
 
-/// Opens a socket that gets a copy of each packet which a filter accepts. This needs the capability `CAP_NET_RAW`.
+/// Opens a socket that gets a copy of each packet which a filter accepts. This needs the capability
+/// `CAP_NET_RAW`.
 pub fn watch_packets(filter: &[Instruction]) -> io::Result<Socket> {
     let all = Protocol::from(i32::from(u16::try_from(libc::ETH_P_ALL).unwrap_or_default().to_be()));
     let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), Some(all))?;

@@ -1,6 +1,6 @@
 //! System calls that differ between Linux and macOS. All other code is the same for both.
 //!
-//! The feature `laptop-only` builds the program of macOS for Linux, where the tests can run it.
+//! The feature `laptop-only` builds the macOS variant on Linux, so that the tests can run it.
 
 #[cfg_attr(all(target_os = "linux", not(feature = "laptop-only")), path = "linux.rs")]
 #[cfg_attr(any(not(target_os = "linux"), feature = "laptop-only"), path = "laptop.rs")]
@@ -13,10 +13,11 @@ use std::time::Duration;
 use rustix::event::{FdSetElement, Timespec, fd_set_insert, fd_set_num_elements, select};
 pub use system::*;
 
-/// Instruction in classic BPF: its code, the jumps if true and if false, and its value.
+/// A classic BPF instruction: opcode, jump if true, jump if false, and operand.
 pub type Instruction = (u16, u8, u8, u32);
 
-/// Waits until a terminal has input; `false` if the time has passed. On macOS, poll(2) does not work for devices.
+/// Waits until a terminal has input. Returns `false` on timeout. Uses select(2), because poll(2)
+/// does not work for devices on macOS.
 #[allow(unsafe_code)] // select(2) takes raw descriptors
 pub fn wait_for_input(terminal: impl AsFd, timeout: Option<Duration>) -> io::Result<bool> {
     let descriptor = terminal.as_fd().as_raw_fd();
@@ -33,7 +34,8 @@ pub fn wait_for_input(terminal: impl AsFd, timeout: Option<Duration>) -> io::Res
 /// Returns whether this process was started with SIGHUP ignored, as by `nohup`.
 #[allow(unsafe_code)] // rustix has no sigaction
 pub fn ignores_hangup() -> bool {
-    // SAFETY: zeros are a valid `sigaction`. Without a new action, the call only fills in the present one.
+    // SAFETY: an all-zero `sigaction` is valid. Without a new action, the call only reads the
+    // current one.
     unsafe {
         let mut current: libc::sigaction = std::mem::zeroed();
         libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut current) == 0

@@ -1,8 +1,8 @@
-//! Small private files that a crash cannot damage.
+//! Crash-safe reading and writing of small private files.
 //!
-//! Each file is written under a temporary name, synced, and put in place by one system call. Then the directory
-//! is synced. So after a kill or a power cut the file is complete or absent. Temporary files (`.new-…`) are
-//! never read.
+//! Each file is written under a temporary name, synced, and moved into place by one system call.
+//! Then the directory is synced. After a kill or a power cut, the file is therefore either complete
+//! or absent. Temporary files (`.new-…`) are never read.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -18,12 +18,11 @@ use baton_files::file::AtomicWriter;
 /// Maximum number of bytes read from a file. Every such file is far smaller.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// Treatment of a file that already exists.
+/// What to do if the file already exists.
 #[derive(Clone, Copy)]
 pub(super) enum WriteMode {
-    /// Keeps the existing file and refuses the new one.
+    /// Keeps the existing file, and fails.
     CreateNew,
-    /// Replaces the existing file.
     Replace,
 }
 
@@ -40,7 +39,7 @@ pub(super) fn read(path: &Path) -> Result<Option<(String, u32)>, KeyError> {
     Ok(Some((text, mode)))
 }
 
-/// Writes a file for its owner alone, completely or not at all.
+/// Atomically writes a file that only its owner can access.
 pub(super) fn write_private(
     data_dir: &Path,
     path: &Path,
@@ -57,7 +56,7 @@ pub(super) fn write_private(
     // Random, so that two processes that create a key at once do not share it.
     let suffix = HEXLOWER.encode(random_seed()?.get(..8).unwrap_or_default());
     let temporary = data_dir.join(format!(".new-{suffix}"));
-    // Unlike a rename, a link refuses to replace.
+    // Unlike a rename, a hard link fails if the target exists.
     let result = write_synced(&temporary, text).and_then(|()| fs::hard_link(&temporary, path));
     // If this file cannot be removed, it does no harm.
     let _ = fs::remove_file(&temporary);

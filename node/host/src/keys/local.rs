@@ -1,4 +1,4 @@
-//! Mesh and signing key of this server, as a command needs them.
+//! Loads this server's mesh file and signing key for CLI commands, with errors meant for the user.
 
 use baton_base::id::NodeId;
 use baton_mesh::trust::credential::Signer;
@@ -7,7 +7,7 @@ use super::{KeyFile, MeshFile, load_or_create, load_signer};
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
 
-/// Refusal of a release on a server without a signing key.
+/// Error message for publishing a release on a server that has no signing key.
 pub const NOT_A_PUBLISHER: &str = "this server has no key to sign releases. To give it one: baton key new NAME --all-services --all-groups | \
      baton --ssh THIS_SERVER key use. If the server that founded the mesh is lost: baton recover";
 
@@ -19,7 +19,7 @@ pub fn local_mesh(context: &ClientContext) -> Result<MeshFile, CommandError> {
     mesh.ok_or_else(|| CommandError::refused("this server is in no mesh yet: baton join"))
 }
 
-/// Returns the key with which this server signs releases and orders, if it has one.
+/// Returns the key with which this server signs releases and operator commands, if it has one.
 pub fn local_signer(context: &ClientContext) -> Result<Option<Signer>, CommandError> {
     load_signer(&context.data_dir, local_mesh(context)?.mesh).map_err(CommandError::refused)
 }

@@ -1,4 +1,5 @@
-//! Files that say which mesh this node is in, and whether a mesh was founded from its data directory.
+//! Files that say which mesh this node is in, and whether a mesh was founded from its data
+//! directory.
 
 use std::path::Path;
 
@@ -20,13 +21,12 @@ const MESH_FILE: &str = "mesh";
 /// Name of the file that marks a directory from which a mesh was founded.
 const FOUNDED_FILE: &str = "founded";
 
-/// Damage of a mesh file.
+/// Why a mesh file is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum MeshFileError {
     /// The text is not that of a mesh file.
     #[error("cannot be read as a mesh file: {0}")]
     Malformed(String),
-    /// The certificate cannot be decoded.
     #[error("the certificate cannot be read: {0}")]
     Certificate(#[from] DecodeError),
     /// The certificate does not prove membership.
@@ -42,22 +42,19 @@ pub enum MeshFileError {
     },
 }
 
-/// Mesh that the node is in, and the proof of its membership.
+/// The mesh that the node belongs to, and the proof of its membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MeshFile {
-    /// Id of the mesh.
     pub mesh: MeshId,
-    /// Name of the mesh.
     pub name: MeshName,
-    /// Certificate of the node.
     pub certificate: NodeCertificate,
     /// Voters and addresses of the token that the node joined with. A founder needs none.
     pub contacts: MeshContacts,
-    /// Whether the mesh has admitted the node. Until then, another join token replaces this one.
+    /// Whether the mesh has admitted the node. Until then, a new join token can replace this file.
     pub admitted: bool,
 }
 
-/// Content of the mesh file.
+/// The TOML form of [`MeshFile`].
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct MeshFileToml {
@@ -71,8 +68,8 @@ struct MeshFileToml {
 }
 
 impl MeshFile {
-    /// Reads the file and checks that its certificate admits `node` to the mesh. Returns `None` if there is no
-    /// file, because the node is in no mesh yet.
+    /// Reads the file and checks that its certificate admits `node` to the mesh. Returns `None` if
+    /// there is no file, because the node is in no mesh yet.
     ///
     /// # Errors
     /// The file cannot be read, is damaged, or belongs to another node.
@@ -85,10 +82,7 @@ impl MeshFile {
         Self::parse(&text, node).map(Some).map_err(|why| KeyError::Mesh { path, why })
     }
 
-    /// Returns the mesh that the file names, whichever node it is for; `None` if there is no file.
-    ///
-    /// # Errors
-    /// The file cannot be read, or is damaged.
+    /// Returns the ID of the mesh without checking the certificate, or `None` if there is no file.
     pub fn read_mesh_id(data_dir: &Path) -> Result<Option<MeshId>, KeyError> {
         let path = data_dir.join(MESH_FILE);
         let Some((text, _)) = read(&path)? else { return Ok(None) };
@@ -114,10 +108,7 @@ impl MeshFile {
         Ok(Self { mesh, name, certificate, contacts, admitted })
     }
 
-    /// Writes the file, in place of an older one if there is one.
-    ///
-    /// # Errors
-    /// The system call failed.
+    /// Writes the file, replacing any existing one.
     pub fn store(&self, data_dir: &Path) -> Result<(), KeyError> {
         let path = data_dir.join(MESH_FILE);
         let text = toml::to_string(&MeshFileToml {
@@ -136,9 +127,6 @@ impl MeshFile {
 }
 
 /// Records that the mesh has admitted the node with this certificate.
-///
-/// # Errors
-/// The mesh file cannot be read or written.
 pub fn mark_admitted(data_dir: &Path, certificate: &NodeCertificate) -> Result<(), KeyError> {
     match MeshFile::load(data_dir, certificate.node)? {
         Some(file) if !file.admitted && file.certificate == *certificate => {
@@ -148,19 +136,14 @@ pub fn mark_admitted(data_dir: &Path, certificate: &NodeCertificate) -> Result<(
     }
 }
 
-/// Returns whether a mesh was founded from this directory and its first entries were written to disk.
-///
-/// # Errors
-/// The system call failed.
+/// Returns whether a mesh was founded from this directory, and its first log entries were written
+/// to disk.
 pub fn has_founded(data_dir: &Path) -> Result<bool, KeyError> {
     let path = data_dir.join(FOUNDED_FILE);
     path.try_exists().map_err(|error| KeyError::Io { path, verb: "read", error })
 }
 
-/// Records that a mesh was founded from this directory, so that none is founded from it again.
-///
-/// # Errors
-/// The system call failed.
+/// Records that a mesh was founded from this directory, so that it never founds a second one.
 pub fn mark_founded(data_dir: &Path) -> Result<(), KeyError> {
     let text = "A mesh was founded from this directory; it is not founded again.\n";
     write_private(data_dir, &data_dir.join(FOUNDED_FILE), text, WriteMode::Replace)

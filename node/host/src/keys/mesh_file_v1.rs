@@ -1,23 +1,21 @@
-//! File `mesh` of the first format. The daemon must know it to name the migration.
+//! The file `mesh` in format 1. The daemon must recognize it, so that it can tell the admin to
+//! migrate.
 
 use baton_base::id::{MeshId, MeshName};
 use serde::Deserialize;
 
-/// File `mesh` of the first format.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MeshFileV1 {
-    /// Id of the mesh.
     pub mesh: MeshId,
-    /// Name of the mesh.
     pub name: MeshName,
     /// Addresses of other members.
     pub bootstrap: Vec<String>,
-    /// Certificate of this node, in the encoding of that format.
+    /// This node's certificate, in the encoding of format 1.
     pub certificate: String,
 }
 
-/// Returns whether this is the text of a file `mesh` of the first format.
+/// Returns whether `text` is a mesh file in format 1.
 pub(crate) fn is_mesh_file_v1(text: &str) -> bool {
     toml::from_str::<MeshFileV1>(text).is_ok()
 }

@@ -1,4 +1,5 @@
-//! Keys of a node, and its membership in a mesh, as files in the data directory.
+//! The files in the data directory that hold a node's secret keys and its proof of membership in a
+//! mesh.
 
 mod file;
 mod local;
@@ -17,19 +18,19 @@ pub use local::{NOT_A_PUBLISHER, local_mesh, local_signer};
 pub use mesh_file::{MeshFile, MeshFileError, has_founded, mark_admitted, mark_founded};
 pub use signer::{create_signer, load_signer, store_signer};
 
-/// Secret key that a node may have.
+/// The secret keys that a node may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyFile {
     /// Key of the node itself. Every node has one.
     Node,
-    /// Root key of the mesh, which issues tokens. Best kept on one node, or on paper alone.
+    /// Root key of the mesh, which issues tokens. It is best kept on a single node, or only on
+    /// paper.
     Root,
-    /// Key with which the founder has signed releases in the first format.
+    /// The key with which the founder signed releases in format 1.
     PublisherV1,
 }
 
 impl KeyFile {
-    /// Returns the path of the key's file.
     pub fn path(self, data_dir: &Path) -> PathBuf {
         data_dir.join(match self {
             Self::Node => "node.key",
@@ -42,20 +43,17 @@ impl KeyFile {
 /// Reason why a key or the mesh file cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The system call failed.
     #[error("{} cannot be {verb}: {error}", path.display())]
     Io {
-        /// Path.
         path: PathBuf,
         /// Attempted action: "read" or "written".
         verb: &'static str,
-        /// System error.
         error: io::Error,
     },
     /// No random bytes are available.
     #[error("no random bytes for a new key: {0}")]
     Random(getrandom::Error),
-    /// A key already exists and would have been lost.
+    /// A key already exists, and overwriting it would lose it.
     #[error("{} exists already, and a lost key cannot be made again: move the file away first", .0.display())]
     Exists(PathBuf),
     /// The file holds no key.
@@ -68,25 +66,20 @@ pub enum KeyError {
         .0.display()
     )]
     NoSigner(PathBuf),
-    /// The data directory is of the first format.
+    /// The data directory is in format 1.
     #[error("{} has the first format of baton's data; to convert it, once: baton migrate", .0.display())]
     FormatV1(PathBuf),
     /// The mesh file is damaged.
     #[error("{}: {why}; restore the file from a backup, or remove it and join with a new token", path.display())]
-    Mesh {
-        /// Path of the mesh file.
-        path: PathBuf,
-        /// Damage that was found.
-        why: MeshFileError,
-    },
+    Mesh { path: PathBuf, why: MeshFileError },
 }
 
-/// Reads a key; `None` if there is no file. If others on this machine can read the file, a warning is logged
-/// and the node starts all the same: an outage would not make the key secret again.
+/// Reads a key, or returns `None` if there is no file. If other users can read the file, this only
+/// logs a warning: refusing to start would not make the key secret again.
 ///
 /// # Errors
-/// The file cannot be read, or holds no key. It is never replaced then, because a person has to look at a
-/// damaged key.
+/// The file cannot be read, or holds no key. A damaged key is never replaced, because an admin has
+/// to inspect it.
 pub fn load(data_dir: &Path, key: KeyFile) -> Result<Option<SecretKey>, KeyError> {
     let path = key.path(data_dir);
     let Some((text, mode)) = read(&path)? else { return Ok(None) };
@@ -102,7 +95,7 @@ fn warn_if_exposed(path: &Path, mode: u32) {
     }
 }
 
-/// Returns a warning if others than the owner can read a key.
+/// Returns a warning if anyone but the owner has access to a key file.
 fn exposure_warning(path: &Path, mode: u32) -> Option<String> {
     let path = path.display();
     let message =
@@ -110,44 +103,36 @@ fn exposure_warning(path: &Path, mode: u32) -> Option<String> {
     (mode & 0o077 != 0).then(message)
 }
 
-/// Creates a key and its file.
+/// Generates a key and stores it.
 ///
 /// # Errors
-/// [`KeyError::Exists`] when there is one: it is never overwritten.
+/// [`KeyError::Exists`] if the file exists. A key is never overwritten.
 pub fn create(data_dir: &Path, key: KeyFile) -> Result<SecretKey, KeyError> {
     let secret = SecretKey::from_seed(random_seed()?);
     store(data_dir, key, &secret)?;
     Ok(secret)
 }
 
-/// Reads a key, or creates it if there is none.
-///
-/// # Errors
-/// See [`load`] and [`create`].
 pub fn load_or_create(data_dir: &Path, key: KeyFile) -> Result<SecretKey, KeyError> {
     if let Some(secret) = load(data_dir, key)? {
         return Ok(secret);
     }
     match create(data_dir, key) {
-        // Another process was faster. Its key is kept.
+        // Another process created the key first, so use that key.
         Err(KeyError::Exists(path)) => load(data_dir, key)?.ok_or(KeyError::NoKey(path)),
         created => created,
     }
 }
 
-/// Writes a key from another source, such as a recovery text.
+/// Stores a key from another source, such as a recovery text.
 ///
 /// # Errors
-/// [`KeyError::Exists`] when there is one: it is never overwritten.
+/// [`KeyError::Exists`] if the file exists. A key is never overwritten.
 pub fn store(data_dir: &Path, key: KeyFile, secret: &SecretKey) -> Result<(), KeyError> {
     let text = format!("{}\n", HEXLOWER.encode(&secret.seed()));
     write_private(data_dir, &key.path(data_dir), &text, WriteMode::CreateNew)
 }
 
-/// Returns 32 random bytes.
-///
-/// # Errors
-/// The system has none.
 pub fn random_seed() -> Result<[u8; 32], KeyError> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(KeyError::Random)?;

@@ -1,4 +1,5 @@
-//! Key with which this server signs releases and orders, and its credential.
+//! Stores the key with which this server signs releases and operator commands, together with the
+//! key's credential.
 
 use std::io;
 use std::path::Path;
@@ -25,20 +26,15 @@ pub fn load_signer(data_dir: &Path, mesh: MeshId) -> Result<Option<Signer>, KeyE
     signer.map(Some).ok_or(KeyError::NoSigner(path))
 }
 
-/// Lets this server sign all releases and orders, with a new key and a credential of the mesh's root key.
-///
-/// # Errors
-/// See [`store_signer`].
+/// Creates and stores a signing key with all rights. The mesh's root key signs its credential.
 pub fn create_signer(data_dir: &Path, root: &SecretKey, name: KeyName) -> Result<Signer, KeyError> {
     let key = SecretKey::from_seed(random_seed()?);
     let signer = Signer::issue(root, key, name, Rights::all(), None);
     store_signer(data_dir, &signer).map(|()| signer)
 }
 
-/// Writes the signer of this server. Earlier keys stay in `signing.old`, one below the other, because they may exist nowhere else.
-///
-/// # Errors
-/// One of the two files cannot be read or written.
+/// Stores this server's signer. The previous key is appended to `signing.old`, because it may exist
+/// nowhere else.
 pub fn store_signer(data_dir: &Path, signer: &Signer) -> Result<(), KeyError> {
     let (path, text) = (data_dir.join(SIGNER_FILE), format!("{}\n", signer.to_secret_text()));
     if let Some((previous, _)) = read(&path)? {

@@ -1,4 +1,5 @@
-//! nginx's program: its test of the configuration, and changes that are taken back if that test fails.
+//! Runs the nginx executable to test the configuration, and applies config changes that are
+//! reverted if the test fails.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -8,25 +9,26 @@ use super::syntax::{self, ConfigFiles};
 use baton_files::access::FileAccess;
 use baton_files::{file, text_file};
 
-/// Largest file of the configuration in bytes.
+/// Size limit for a config file.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Seconds that nginx gets for its test, in which it may look up names.
+/// Timeout of the config test, which may have to resolve host names.
 const TEST_TIMEOUT_SECONDS: &str = "30";
 
-/// Advice on a line that nginx calls a duplicate, although it is the only one.
+/// Hint for a directive that nginx reports as a duplicate, although it occurs only once.
 const LATE_MAP_SETTING_HINT: &str = ". nginx takes this setting only before the first `map`, and baton's file in conf.d has one. Move the line \
      into the block http of nginx.conf, above the include of conf.d";
 
-/// Installed nginx.
+/// The installed nginx executable.
 pub struct NginxBinary {
     path: PathBuf,
-    /// Options with which it was built.
+    /// Output of `nginx -V`: the version and the build options.
     options: String,
 }
 
 impl NginxBinary {
-    /// Asks the installed nginx for its version and its options.
+    /// Finds the installed nginx, and reads its version and build options. Fails if the version is
+    /// too old.
     pub fn find() -> Result<Self, String> {
         let path = crate::executable::find("nginx").ok_or("nginx is not installed here")?;
         let output =
@@ -45,7 +47,7 @@ impl NginxBinary {
         self.options.split_whitespace().find_map(|it| it.strip_prefix(name))
     }
 
-    /// Returns the numbers of the version.
+    /// Returns the components of the version, such as `[1, 22, 1]`.
     pub fn version(&self) -> Option<Vec<u32>> {
         Some(self.option("nginx/")?.split('.').map_while(|it| it.parse().ok()).collect())
     }
@@ -55,29 +57,28 @@ impl NginxBinary {
         self.option(&format!("--with-{name}")).is_some()
     }
 
-    /// Returns whether nginx has the module for the cookie of canaries.
+    /// Returns whether nginx has the `userid` module, which sets the cookie for canaries.
     pub fn can_set_cookies(&self) -> bool {
         self.option("--without-http_userid_module").is_none()
     }
 
-    /// Returns the file to which nginx logs without any directive.
+    /// Returns the compiled-in path of the access log.
     pub fn default_log(&self) -> &str {
         self.option("--http-log-path=").unwrap_or("logs/access.log")
     }
 
-    /// Returns the file to which nginx writes errors without any directive.
+    /// Returns the compiled-in path of the error log.
     pub fn default_error_log(&self) -> Option<&str> {
         self.option("--error-log-path=")
     }
 
-    /// Returns the file with the id of the master process.
     pub fn pid_file(&self, texts: &ConfigFiles) -> PathBuf {
         let named = syntax::parse(texts).children_named("pid").next().map(|it| it.word(1));
         let file = named.or(self.option("--pid-path=")).unwrap_or("logs/nginx.pid");
         Path::new(self.option("--prefix=").unwrap_or("/usr/local/nginx")).join(file)
     }
 
-    /// Lets nginx test its configuration, and returns the files that it has read.
+    /// Runs `nginx -T` to test the configuration, and returns the files that nginx read.
     pub fn test(&self) -> Result<ConfigFiles, String> {
         let mut test = Command::new("timeout");
         let output =
@@ -86,7 +87,7 @@ impl NginxBinary {
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);
             let cause = stderr.lines().find_map(|it| Some(it.split_once("[emerg] ")?.1));
-            // nginx may begin with the ids of its process, as in `41#41: `.
+            // The message may start with the process and thread ID, as in `41#41: `.
             let is_id_char = |character: char| {
                 character.is_ascii_digit() || matches!(character, '#' | ':' | ' ')
             };
@@ -99,7 +100,7 @@ impl NginxBinary {
         for line in String::from_utf8_lossy(&output.stdout).lines() {
             let path =
                 line.strip_prefix("# configuration file ").and_then(|it| it.strip_suffix(':'));
-            // A file may quote such a line.
+            // A config file may itself contain such a line, so check the path.
             if let Some(path) = path.map(Path::new).filter(|candidate| {
                 candidate.is_file() && texts.iter().all(|(known, _)| known != candidate)
             }) {
@@ -109,7 +110,8 @@ impl NginxBinary {
         Ok(texts)
     }
 
-    /// Writes files in their order, and keeps them if nginx and `accept` agree. Returns the whole configuration.
+    /// Writes the files in order, and keeps them only if nginx's test and `accept` both pass.
+    /// Returns the whole configuration.
     pub fn apply(
         &self,
         files: &[(PathBuf, String)],

@@ -1,7 +1,9 @@
-//! A person's own lines for a site that baton writes, and the defaults that give way to them.
+//! Finds the nginx directives that the admin has set for a site, so that baton can omit the
+//! defaults they override.
 //!
-//! nginx refuses a setting that one block has twice, and lets an inner block override an outer one. So baton puts its defaults into
-//! blocks that no file of a person reaches, and leaves out each default that the person has set further out.
+//! nginx rejects a directive that occurs twice in one block, and lets an inner block override an
+//! outer one. baton therefore puts its defaults into blocks that include none of the admin's files,
+//! and omits each default that the admin has set in an outer block.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,30 +13,28 @@ use super::{binary, is_managed};
 
 const MAIN_CONFIG: &str = "/etc/nginx/nginx.conf";
 
-/// Files that are read for one block, with those that they include.
+/// Limit on the files that are read for one block, counting included files.
 const FILES_MAX: usize = 1000;
 
-/// Block in which a line stands.
+/// The kind of block that contains a directive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NginxContext {
-    /// The block `http`, which all sites inherit.
+    /// The `http` block, which all sites inherit.
     Http,
-    /// The site's block `server`.
+    /// The site's `server` block.
     Server,
-    /// The location that leads to the service.
+    /// The `location` block that leads to the service.
     Location,
 }
 
-/// Lines that nginx gets unless a person has set one of the named directives.
+/// Default directives, which apply unless the admin has set one of `overridden_by`.
 #[derive(Clone, Copy, Debug)]
 pub struct NginxDefault {
-    /// Directives of a person to which the lines give way.
     pub overridden_by: &'static [&'static str],
-    /// The lines.
     pub lines: &'static str,
 }
 
-/// Limits for the head of a request. nginx takes them only in the block `server`.
+/// Defaults for request headers. nginx accepts them only in the `server` block.
 const REQUEST_HEADER_DEFAULTS: [NginxDefault; 2] = [
     NginxDefault {
         overridden_by: &["large_client_header_buffers"],
@@ -46,22 +46,23 @@ const REQUEST_HEADER_DEFAULTS: [NginxDefault; 2] = [
     },
 ];
 
-/// Limit for a request's body.
 pub const BODY_LIMIT: NginxDefault =
     NginxDefault { overridden_by: &["client_max_body_size"], lines: "client_max_body_size 100m;" };
 
-/// Directives of a person, each with its place, its name and its first value.
+/// The directives that the admin has set for a site.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CustomDirectives {
+    /// The context, name and first argument of each directive.
     directives: Vec<(NginxContext, String, String)>,
-    /// Endings of the files whose media type the block `http` knows.
+    /// File extensions for which the `http` block defines a media type.
     extensions: Vec<String>,
-    /// Whether the location has a line that holds only in that very block.
+    /// Whether the location has a directive that nested locations do not inherit.
     has_uninherited_directive: bool,
 }
 
 impl CustomDirectives {
-    /// Reads the block `http`, and the files `*.conf` and `*.location` of a directory. That also works while nginx refuses them. Blocks.
+    /// Reads the `http` block, and the files `*.conf` and `*.location` in a directory. This works
+    /// even if nginx rejects those files. Blocks.
     pub fn read(directory: &Path) -> Self {
         let include = |pattern: PathBuf| with_included(format!("include {};", pattern.display()));
         let main = binary::read(Path::new(MAIN_CONFIG)).ok().flatten().unwrap_or_default();
@@ -72,7 +73,8 @@ impl CustomDirectives {
         )
     }
 
-    /// Returns the lines of the whole configuration, of the site and of its location.
+    /// Collects the directives from the main configuration, and from the snippets for the site and
+    /// for its location.
     pub fn parse(main: &ConfigFiles, server: &ConfigFiles, location: &ConfigFiles) -> Self {
         let [main, server, location] = [main, server, location].map(syntax::parse);
         let blocks = main.children_named("http").map(|http| (NginxContext::Http, http));
@@ -99,12 +101,12 @@ impl CustomDirectives {
         custom
     }
 
-    /// Returns whether one of these directives holds for the site.
+    /// Returns whether any of these directives is set for the site.
     pub fn has(&self, names: &[&str]) -> bool {
         self.directives.iter().any(|(_, name, _)| names.contains(&name.as_str()))
     }
 
-    /// Like [`Self::has`], without the block `http`.
+    /// Like [`Self::has`], but ignores the `http` block.
     pub fn has_in_site(&self, names: &[&str]) -> bool {
         self.directives.iter().any(|(context, name, _)| {
             *context != NginxContext::Http && names.contains(&name.as_str())
@@ -118,17 +120,18 @@ impl CustomDirectives {
         })
     }
 
-    /// Returns whether the location has a line that no inner location inherits, such as `add_header` in an `if`.
+    /// Returns whether the location has a directive that nested locations do not inherit, such as
+    /// `add_header` inside an `if`.
     pub fn has_uninherited_directive(&self) -> bool {
         self.has_uninherited_directive
     }
 
-    /// Returns whether nginx knows the media type of files with this ending.
+    /// Returns whether nginx knows the media type for this file extension.
     pub fn knows_extension(&self, extension: &str) -> bool {
         self.extensions.iter().any(|known| known == extension)
     }
 
-    /// Returns the lines of the settings that the person has left to baton.
+    /// Returns the directives of the defaults that the admin has not overridden.
     pub fn applicable_defaults(&self, settings: &[NginxDefault]) -> Vec<&'static str> {
         settings
             .iter()
@@ -137,13 +140,13 @@ impl CustomDirectives {
             .collect()
     }
 
-    /// Returns the limits for the head of a request that the person has left to baton.
+    /// Returns the defaults for request headers that the admin has not overridden.
     pub fn request_header_defaults(&self) -> Vec<&'static str> {
         self.applicable_defaults(&REQUEST_HEADER_DEFAULTS)
     }
 }
 
-/// Returns whether a file has a directive outside of its blocks.
+/// Returns whether a config text has this directive at its top level.
 pub fn has_top_level(text: &str, directive: &'static str) -> bool {
     syntax::parse(&vec![(PathBuf::from(MAIN_CONFIG), text.to_owned())])
         .children_named(directive)
@@ -151,7 +154,8 @@ pub fn has_top_level(text: &str, directive: &'static str) -> bool {
         .is_some()
 }
 
-/// Returns a main text with the files that it includes. A file that cannot be read counts as empty, and nginx will name it.
+/// Returns the main config text, followed by all files that it includes. An unreadable file counts
+/// as empty, because nginx will report it.
 fn with_included(main: String) -> ConfigFiles {
     let mut texts = vec![(PathBuf::from(MAIN_CONFIG), main)];
     let mut at = 0;
@@ -170,7 +174,7 @@ fn with_included(main: String) -> ConfigFiles {
     texts
 }
 
-/// Returns the files that an `include` names.
+/// Returns the files that match an `include` directive.
 fn included_files(include: &Directive<'_>) -> Vec<PathBuf> {
     let pattern = Path::new(MAIN_CONFIG).with_file_name("").join(include.word(1));
     let Ok(glob) = globset::Glob::new(&pattern.to_string_lossy()) else { return Vec::new() };

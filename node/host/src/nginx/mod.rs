@@ -1,8 +1,11 @@
-//! nginx on this machine, as both a balancer and the site of a release of files need it.
+//! Generates, tests and reloads the configuration of the local nginx, which acts as a balancer or
+//! serves a release's files.
 //!
-//! * [`binary`]: its test, and changes that are taken back; [`workers`]: its processes and its reload
-//! * [`syntax`]: what a configuration says; [`custom_directives`]: the lines of a person, to which baton's defaults give way
-//! * [`site_rules`]: the includes of the site of a release of files
+//! - [`binary`]: runs nginx's config test, and reverts changes that fail
+//! - [`workers`]: nginx's processes and reloads
+//! - [`syntax`]: the config parser
+//! - [`custom_directives`]: the admin's config snippets, which override baton's defaults
+//! - [`site_rules`]: the include files of a site that serves files
 
 pub mod binary;
 pub mod custom_directives;
@@ -14,17 +17,19 @@ pub mod workers;
 
 use std::path::Path;
 
-/// First line of each file that a daemon keeps up to date.
+/// First line of every file that the daemon manages.
 pub const MANAGED_HEADER: &str = "# baton writes this file, and replaces any edit.\n";
 
-/// Beginning of the name of a balancer's site. It sorts after a person's sites, which so stay the default for unknown names.
+/// Prefix of the file name of a balancer's site. It sorts after the admin's sites, so those remain
+/// the default for unknown host names.
 pub const SITE_PREFIX: &str = "zz-baton-";
 
-/// Endings of the files that a page names, as a regular expression: style sheets, scripts, fonts and images.
+/// Regular expression for the extensions of a page's assets: style sheets, scripts, fonts and
+/// images.
 pub const ASSET_EXTENSIONS: &str =
     "css|m?js|map|wasm|woff2?|[ot]tf|eot|png|jpe?g|gif|svg|webp|avif|ico";
 
-/// Returns whether a file of the configuration is one that a daemon writes, for any group.
+/// Returns whether the daemon manages this config file, for any group.
 pub fn is_managed(file: &Path) -> bool {
     file.starts_with("/etc/nginx/baton")
         || file.to_string_lossy().starts_with("/etc/nginx/conf.d/00-baton-")

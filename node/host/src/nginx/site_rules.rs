@@ -1,7 +1,8 @@
-//! Texts that the daemon writes for the site of a release of files. Root's site includes them.
+//! Generates the nginx include files for a site that serves a release's files. The daemon writes
+//! them, and the site's main file, which root has set up, includes them.
 //!
-//! Each `if` stands in the block `server`. Inside a location, an `if` that holds would turn off that location's `try_files`, which
-//! keeps uploads from running as scripts.
+//! Every `if` is in the `server` block. Inside a location, a matching `if` would disable that
+//! location's `try_files`, which is what keeps uploads from running as scripts.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -15,10 +16,12 @@ use crate::nginx::custom_directives::{BODY_LIMIT, CustomDirectives, NginxContext
 use crate::nginx::{ASSET_EXTENSIONS, MANAGED_HEADER};
 use crate::site::{SiteKind, include_path};
 
-/// Name of the link beside the views that leads to the former one, while its pages may still be loading.
+/// Name of the symlink to the previous view (a directory that holds one release for a site). It
+/// exists next to the views while pages of the previous release may still be loading.
 pub const FORMER_VIEW: &str = "former";
 
-/// Media types that older lists of nginx lack. Browsers refuse a module or WebAssembly with another type.
+/// Media types that are missing from older `mime.types` files. Browsers reject a JavaScript module
+/// or WebAssembly that has the wrong type.
 const MEDIA_TYPES: [(&str, &str); 19] = [
     ("mjs", "text/javascript"),
     ("cjs", "text/javascript"),
@@ -52,12 +55,14 @@ const STATIC_DEFAULTS: [NginxDefault; 4] = [
     },
 ];
 
-/// The sizes of the buffers must fit each other, so each gives way to all that it depends on.
+/// The buffer sizes must be consistent, so each default is omitted if the admin has set any size
+/// that it depends on.
 const PHP_DEFAULTS: [NginxDefault; 7] = [
     BODY_LIMIT,
     NginxDefault { overridden_by: &["fastcgi_read_timeout"], lines: "fastcgi_read_timeout 1h;" },
     NginxDefault { overridden_by: &["fastcgi_send_timeout"], lines: "fastcgi_send_timeout 1h;" },
-    // Only then does nginx pass on what a script has flushed, while it still buffers for a slow client.
+    // nginx needs this to forward what a script has flushed, while still buffering for a slow
+    // client.
     NginxDefault { overridden_by: &["fastcgi_keep_conn"], lines: "fastcgi_keep_conn on;" },
     NginxDefault { overridden_by: &["fastcgi_buffers"], lines: "fastcgi_buffers 128 8k;" },
     NginxDefault {
@@ -72,26 +77,25 @@ const PHP_DEFAULTS: [NginxDefault; 7] = [
     NginxDefault { overridden_by: &["absolute_redirect"], lines: "absolute_redirect off;" },
 ];
 
-/// Facts that decide the texts.
+/// The inputs from which a site's include files are generated.
 pub struct SiteIncludes<'a> {
-    /// Group of the site.
     pub group: &'a GroupName,
-    /// Kind of the site.
     pub kind: SiteKind,
-    /// Rules of the release in service, or of the one that is about to be.
+    /// Rules of the release that is in service, or is about to be.
     pub rules: &'a SiteRules,
     /// Release that is about to be replaced, with its rules.
     pub former: Option<(ReleaseId, &'a SiteRules)>,
-    /// Addresses whose word on a client counts; `None` if the group has no balancer that baton knows.
+    /// Proxies that are trusted to report the client's address. `None` if baton knows no balancer
+    /// for the group.
     pub proxies: Option<&'a BTreeSet<IpAddr>>,
-    /// Lines of a person for the site.
+    /// The admin's directives for the site.
     pub custom: &'a CustomDirectives,
-    /// Whether users get the page of a maintenance.
+    /// Whether visitors get the maintenance page.
     pub is_in_maintenance: bool,
 }
 
 impl SiteIncludes<'_> {
-    /// Returns the files with their texts.
+    /// Returns the path and content of each include file.
     pub fn files(&self) -> Vec<(PathBuf, String)> {
         let text = |lines: Vec<&str>| format!("{MANAGED_HEADER}{}\n", lines.join("\n"));
         let settings = format!(
@@ -120,7 +124,8 @@ impl SiteIncludes<'_> {
             || [NginxContext::Http, NginxContext::Server]
                 .into_iter()
                 .any(|context| custom.has_header(context, "add_header", "Cache-Control"));
-        // `add_header` would turn off the headers that a person adds further out.
+        // Use `expires`, because `add_header` would drop the headers that the admin adds in outer
+        // blocks.
         lines.extend((!has_caching).then_some("expires $baton_expires;"));
         lines
     }
@@ -129,7 +134,8 @@ impl SiteIncludes<'_> {
         let mut text = MANAGED_HEADER.to_owned();
         let custom = self.custom;
         let root = (!custom.has_in_site(&["root"])).then_some("root $baton_root;");
-        // A person's locations, such as one for a directory, redirect with the inner port otherwise.
+        // Otherwise the admin's locations, such as one for a directory, would redirect to the
+        // internal port.
         let redirects =
             (!custom.has_in_site(&["absolute_redirect"])).then_some("absolute_redirect off;");
         for line in root.into_iter().chain(redirects).chain(custom.request_header_defaults()) {
@@ -140,12 +146,13 @@ impl SiteIncludes<'_> {
         let unknown =
             String::from_iter(unknown.map(|(extension, name)| format!(" {name} {extension};")));
         if !unknown.is_empty() {
-            // A block with `types` inherits none.
+            // A block with its own `types` inherits no other types.
             let usual = if custom.has_in_site(&["types"]) { "" } else { "include mime.types;\n" };
             let _ = writeln!(text, "{usual}types {{{unknown} }}");
         }
         if self.is_in_maintenance {
-            // Probes come from this machine, and unlike a proxy beside nginx, they name no client.
+            // Let probes through. They come from this machine and, unlike a local proxy, send no
+            // `X-Forwarded-For`.
             let _ = writeln!(
                 text,
                 "{}{}set $baton_asker $remote_addr$http_x_forwarded_for;\nif ($baton_asker !~ '^(127\\.0\\.0\\.1|::1)$') {{ return 503; }}",
@@ -167,10 +174,10 @@ impl SiteIncludes<'_> {
         text
     }
 
-    /// Returns the lines for the root, the fallback and the closed paths.
+    /// Returns the directives for the root, the fallback and the closed paths.
     ///
-    /// During a switch, each request takes the rules of the release that the directory has led to. So no moment has the files of one
-    /// release with the root of the other.
+    /// During a switch, each request uses the rules of the release that the directory resolved to.
+    /// The files of one release are therefore never served with the root of the other.
     fn release_directives(&self) -> String {
         let former = self.former.filter(|(_, rules)| *rules != self.rules);
         let releases =
@@ -193,7 +200,9 @@ impl SiteIncludes<'_> {
                 let _ = writeln!(text, "if ($baton_release = {name}) {{{lines} }}");
             }
         }
-        // Only a view has that link beside it. A visit must see what the new release lacks. No file lies below /dev/null.
+        // Falls back to the previous release for a missing asset. Only a view has the link to that
+        // release next to it. A visit gets no fallback, because it must notice what the new release
+        // is missing. `/dev/null` disables the fallback, since no file exists below it.
         let _ = writeln!(
             text,
             "set $baton_former /dev/null;\n\
@@ -214,7 +223,7 @@ impl SiteIncludes<'_> {
             releases.flat_map(|(name, rules)| rules.closed.iter().map(move |entry| (name, entry)));
         for (position, (name, entry)) in closed.enumerate() {
             if position == 0 {
-                // `/about` also gets `about.html`.
+                // A request for `/about` can also serve `about.html`.
                 text += "set $baton_path $baton_release$baton_prefix$uri;\n\
                          if (-f $request_filename.html) { set $baton_path $baton_release$baton_prefix$uri.html; }\n\
                          if (-f $request_filename) { set $baton_path $baton_release$baton_prefix$uri; }\n";
@@ -229,7 +238,8 @@ impl SiteIncludes<'_> {
     }
 
     fn proxy_directives(&self) -> String {
-        // With these, nginx has put the client in place of the balancer already.
+        // With `set_real_ip_from`, nginx has already replaced the balancer's address with the
+        // client's.
         let has_real_ip = self.custom.has(&["set_real_ip_from"]);
         let peer = if has_real_ip { "$realip_remote_addr" } else { "$remote_addr" };
         let mut text = String::new();
@@ -249,7 +259,8 @@ impl SiteIncludes<'_> {
     }
 }
 
-/// Returns the regular expression for an entry of `closed`. Each byte but a letter or a digit is escaped, so the entry stays text.
+/// Returns the regular expression for an entry of `closed`. Special characters are escaped, so an
+/// entry cannot inject nginx syntax.
 fn closed_path_regex(entry: &str) -> String {
     let (start, path) =
         entry.strip_prefix(ANY_DIRECTORY).map_or(("", entry), |rest| ("(?s:.*/)?", rest));

@@ -1,5 +1,8 @@
-//! Files by which each nginx on the way follows the table `[site]` of a group. They lie among a person's own lines, so baton's defaults
-//! give way to them. Only a command of root writes them.
+//! Generates the files that apply a group's `[site]` settings to each nginx that a request passes
+//! through.
+//!
+//! The files are stored among the admin's config snippets, so they override baton's defaults. Only
+//! a command run as root writes them.
 
 use std::path::PathBuf;
 
@@ -9,32 +12,30 @@ use baton_rollout::cluster::document::site::SiteSettings;
 use crate::site::{self, SiteKind};
 use crate::snippet_files::{domain_directory, read_snippet};
 
-/// Beginning of the files' names.
 pub const SETTINGS_FILE_PREFIX: &str = "baton-settings.";
 
 const FILE_HEADER: &str = "# baton writes this file from the group's settings: baton group show\n";
 
-/// Lines with which nginx takes the client's address from a trusted proxy.
+/// Directives that make nginx take the client's address from a trusted proxy.
 const REAL_IP_DIRECTIVES: &str = "real_ip_header X-Forwarded-For;\nreal_ip_recursive on;\n";
 
-/// Place of an nginx on the way of a request.
+/// The position of an nginx on a request's path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum NginxHop {
-    /// A balancer with the domains.
+    /// A balancer that serves the group's domains.
     Domain,
-    /// A server's own nginx behind an outer balancer.
+    /// A server's local nginx, behind an external balancer.
     Behind,
     /// The site that serves the files.
     Site {
-        /// Programs of the site.
         kind: SiteKind,
-        /// Whether no nginx of baton is in front of it.
+        /// Whether no nginx managed by baton is in front of the site.
         is_first: bool,
     },
 }
 
 impl NginxHop {
-    /// Returns the directory of the own lines.
+    /// Returns the directory of this hop's config snippets.
     pub fn directory(self, group: &GroupName) -> PathBuf {
         if matches!(self, Self::Site { .. }) {
             site::snippets_directory(group)
@@ -43,7 +44,7 @@ impl NginxHop {
         }
     }
 
-    /// Returns the lines for the block `server`.
+    /// Returns the directives for the `server` block.
     pub fn server_directives(
         self,
         SiteSettings { request_timeout, max_upload, cdn, .. }: &SiteSettings,
@@ -73,7 +74,8 @@ impl NginxHop {
         String::from_iter(is_read.then(|| format!("fastcgi_param PHP_VALUE \"{values}\";\n")))
     }
 
-    /// Returns the files that differ on this server, each with its right text; `None` for one that is to go. Blocks.
+    /// Returns the files that are out of date on this server, each with its desired content. `None`
+    /// means that the file must be removed. Blocks.
     pub fn outdated_files(
         self,
         group: &GroupName,
@@ -92,7 +94,7 @@ impl NginxHop {
         files.into_iter().filter(|(path, text)| read_snippet(path) != *text).collect()
     }
 
-    /// Returns the places of a server that `serves` a group of this `kind`, or `balances` it.
+    /// Returns the hops on a server that `serves` a group of this `kind`, `balances` it, or both.
     pub fn for_server(
         kind: Option<baton_rollout::cluster::settings::definition::GroupKind>,
         (has_domains, is_behind): (bool, bool),

@@ -1,49 +1,50 @@
-//! Reader of nginx's configuration. nginx has accepted the text before, so this finds no mistakes.
+//! Parser for nginx's configuration. It reports no errors, because nginx has already accepted the
+//! text.
 
 use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// Depth of blocks and included files that is followed.
+/// Limit on the nesting of blocks and includes.
 const DEPTH_MAX: usize = 32;
 
-/// Characters of a directive that a message quotes.
+/// Limit on the length of a directive that is quoted in a message.
 const QUOTED_CHARS_MAX: usize = 200;
 
-/// Files of one nginx with their texts, the main one first.
+/// The path and content of each nginx config file, starting with the main file.
 pub type ConfigFiles = Vec<(PathBuf, String)>;
 
-/// Directive with its block. The directives of an included file follow the `include`.
+/// A directive and its block. The directives of an included file are inserted after the `include`.
 #[derive(Clone, Debug)]
 pub struct Directive<'a> {
-    /// File that has the directive.
     pub file: &'a Path,
-    /// Number of the line on which it begins.
+    /// Line number on which the directive starts.
     pub line: usize,
     /// Bytes from the first word to the `;` or `{`.
     pub span: Range<usize>,
-    /// Words as they are written.
+    /// The name and the arguments, as written.
     pub words: Vec<&'a str>,
     /// Directives between its braces.
     pub block: Vec<Self>,
 }
 
 impl<'a> Directive<'a> {
-    /// Returns a word without its quotes; an empty one if there is none.
+    /// Returns the word at an index without its quotes, or an empty string. Index 0 is the
+    /// directive's name.
     pub fn word(&self, at: usize) -> &'a str {
         self.words.get(at).map_or("", |word| word.trim_matches(['"', '\'']))
     }
 
-    /// Returns the directives of this name in the block.
+    /// Returns the direct children with this name.
     pub fn children_named(&self, name: &'static str) -> impl Iterator<Item = &Self> {
         self.block.iter().filter(move |it| it.word(0) == name)
     }
 
-    /// Returns the line of the block that includes this file, itself or through another one.
+    /// Returns the `include` in this block that includes `file`, directly or through another file.
     pub fn find_include(&self, file: &Path) -> Option<&Self> {
         let mut includes = self.children_named("include");
         let named = includes.find(|it| file.ends_with(it.word(1)));
-        // A pattern shows only by the directives that follow it.
+        // An `include` with a glob is recognized by the file's directives that follow it.
         let first = || self.block.iter().position(|it| it.file == file);
         named.or_else(|| self.block.get(first()?.checked_sub(1)?))
     }
@@ -59,20 +60,19 @@ impl<'a> Directive<'a> {
         self.words.join(" ").replace(char::is_control, " ") + end
     }
 
-    /// Returns all directives below this one.
     pub fn descendants(&self) -> Vec<&Self> {
         self.block.iter().flat_map(|it| [it].into_iter().chain(it.descendants())).collect()
     }
 }
 
-/// Writes the directive with its place, as "`listen 80;` (/etc/nginx/nginx.conf:7)".
+/// Formats the directive with its location, as "`listen 80;` (/etc/nginx/nginx.conf:7)".
 impl fmt::Display for Directive<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "`{:.QUOTED_CHARS_MAX$}` ({}:{})", self.text(), self.file.display(), self.line)
     }
 }
 
-/// Returns the whole configuration as one block.
+/// Parses the whole configuration into one root block.
 pub fn parse(config_files: &ConfigFiles) -> Directive<'_> {
     let (file, text) =
         config_files.first().map_or((Path::new(""), ""), |(file, text)| (file, text));
@@ -85,7 +85,7 @@ struct Parser<'a> {
     file: &'a Path,
     text: &'a str,
     offset: usize,
-    /// Place up to which lines are counted, and the number of its line.
+    /// The offset up to which lines have been counted, and the line number there.
     counted: (usize, usize),
 }
 

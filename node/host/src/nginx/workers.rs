@@ -1,4 +1,5 @@
-//! Processes of nginx. After a reload, old workers finish their requests with the servers that they had.
+//! Finds and reloads nginx's processes. After a reload, the old workers finish their requests with
+//! the old server list.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
@@ -10,13 +11,11 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use crate::{processes, tcp_table};
 use baton_base::collect::CollectTree as _;
 
-/// Time that a reload may take.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Poll interval during a reload.
 const RELOAD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Processes at one moment.
+/// A snapshot of nginx's processes.
 pub struct NginxWorkers {
     master: u32,
     /// Workers that accept connections.
@@ -28,14 +27,14 @@ pub struct NginxWorkers {
 /// Open connections of an old worker.
 #[derive(Debug, Default)]
 pub struct WorkerConnections {
-    /// Connections to each server.
+    /// Number of connections to each upstream server.
     pub servers: BTreeMap<SocketAddr, u32>,
-    /// Clients for which it has no connection to a server yet, as during an upload.
+    /// Number of clients that have no upstream connection yet, as during an upload.
     pub waiting: u32,
 }
 
 impl NginxWorkers {
-    /// Returns the processes of the master whose id this file has.
+    /// Returns the processes of the master whose ID is in `pid_file`.
     pub fn find(pid_file: &Path) -> Result<Self, String> {
         let master = std::fs::read_to_string(pid_file).ok().and_then(|it| it.trim().parse().ok());
         let is_nginx = |id: &u32| {

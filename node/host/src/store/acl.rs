@@ -1,4 +1,4 @@
-//! Users who may read a restricted file besides its owner. They are named in the file's POSIX access control list (ACL).
+//! POSIX access control lists (ACLs), which let users other than the owner read a restricted file.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -7,31 +7,32 @@ use std::path::Path;
 use baton_base::collect::CollectTree as _;
 use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
 
-/// Extended attribute that holds the list, and the version of its format.
+/// The extended attribute that holds the ACL, and the version of its format.
 const ATTRIBUTE: &str = "system.posix_acl_access";
 const VERSION: u32 = 2;
 
-/// Longest list that is read. It has room for about 500 users, and ext4 stores no longer one.
+/// Limit on the size of an ACL. It has room for about 500 users, and ext4 cannot store a larger
+/// one.
 const ACL_BYTES_MAX: usize = 4096;
 
-/// Kinds of entries, in the order that the kernel demands.
+/// Tags of ACL entries, in the order that the kernel requires.
 const OWNER: u8 = 0x01;
 const NAMED_USER: u8 = 0x02;
 const GROUP: u8 = 0x04;
 const MASK: u8 = 0x10;
 const OTHERS: u8 = 0x20;
 
-/// Id in the entries that name nobody.
+/// The ID in entries that do not refer to a specific user.
 const NO_ID: u32 = u32::MAX;
 
-/// Lets `user` read a file or use a directory whose own mode is `mode`, in addition to the users who already may.
+/// Adds `user` to the readers of a file or directory. `mode` is the file's mode without an ACL.
 pub(super) fn add_reader(path: &Path, mode: u32, user: u32) -> io::Result<()> {
     let mut users = readers(path);
     users.insert(user);
     Ok(lsetxattr(path, ATTRIBUTE, &encode(mode, &users), XattrFlags::empty())?)
 }
 
-/// Gives `to` the list of `from`, if that has one.
+/// Copies the ACL of `from` to `to`, if there is one.
 pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let mut list = [0_u8; ACL_BYTES_MAX];
     let length = lgetxattr(from, ATTRIBUTE, list.as_mut_slice()).ok();
@@ -39,12 +40,13 @@ pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(lsetxattr(to, ATTRIBUTE, list, XattrFlags::empty())?)
 }
 
-/// Returns the mode that a file shows once it has readers. The bits of the group are then the limit for all of them.
+/// Returns the mode that `stat` reports once a file has an ACL. The group bits then show the ACL
+/// mask.
 pub(super) fn mode_with_acl(mode: u32) -> u32 {
     mode | ((mode & 0o500) >> 3)
 }
 
-/// Returns the readers of a file; none if it has no list.
+/// Returns the users named in a file's ACL. The set is empty if there is no ACL.
 pub(super) fn readers(path: &Path) -> BTreeSet<u32> {
     let mut list = [0_u8; ACL_BYTES_MAX];
     let length = lgetxattr(path, ATTRIBUTE, list.as_mut_slice()).unwrap_or(0);

@@ -1,7 +1,8 @@
-//! Static files that two releases share while both are in service.
+//! Shares static files between two releases while both are in service.
 //!
-//! Each tree gets hard links to the files that only the other release has. So a running process finds them at once, and so does
-//! a web server that reads the same directory. The links end with their tree.
+//! Each tree gets hard links to the files that only the other release has. A running process finds
+//! them immediately, and so does a web server that reads the same directory. The links disappear
+//! with their tree.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,15 +18,17 @@ use super::Store;
 use baton_files::error::StoreError;
 use baton_files::error::{IoContext, path_in_tree};
 
-/// Flags with which a directory of a release is opened. A link in its place could lead a static file among the programs.
+/// Flags for opening a directory of a release. Following a symlink could place a static file among
+/// the executables.
 const DIRECTORY_FLAGS: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 impl Store {
-    /// Gives each of two releases the static files of the other, in the directories that `new` names. A release keeps its own
-    /// file if both have the same name. Returns those of the two that lack any such file by themselves.
+    /// Gives each of two releases the static files of the other, in the asset directories that
+    /// `new` declares. If both have a file of the same name, each keeps its own. Returns the
+    /// releases that need files from the other one.
     ///
     /// # Errors
-    /// A release is not staged, or a link cannot be made.
+    /// A release is not staged, or a link cannot be created.
     pub fn share_assets(
         &self,
         old: ReleaseId,
@@ -46,7 +49,9 @@ impl Store {
         Ok(grown)
     }
 
-    /// Links only files of the manifest. Otherwise each release would pass on those of all earlier ones. Returns whether `to` lacks any.
+    /// Links the assets of `from` into `to`, and returns whether `to` was missing any. Only files
+    /// in the manifest are linked. Otherwise each release would pass on the assets of all earlier
+    /// ones.
     fn link_assets(
         &self,
         directories: &[SafePath],
@@ -66,7 +71,8 @@ impl Store {
     }
 }
 
-/// Hidden files are left out: a framework such as Sprockets takes any file of a certain name for its own list of assets.
+/// Hidden files are excluded, because a framework such as Sprockets treats any file with a certain
+/// name as its own asset manifest.
 fn is_asset(directories: &[SafePath], entry: &ManifestEntry) -> bool {
     let mut below = directories
         .iter()
@@ -95,7 +101,7 @@ fn link(source: &Path, target: &Path, path: &SafePath) -> io::Result<()> {
     }
 }
 
-/// Opens a directory, and makes it first if necessary.
+/// Opens a directory, creating it first if necessary.
 fn open_or_create_dir(parent: &OwnedFd, name: &str) -> Result<OwnedFd, Errno> {
     let mode = Mode::from(0o755);
     let made = mkdirat(parent, name, mode);

@@ -1,7 +1,8 @@
-//! Comparison of a staged release with its manifest, and the replacement of what differs.
+//! Checks a staged release against its manifest, and repairs what differs.
 //!
-//! A damaged release stays where it is, as a service may run from it. It is fetched again like a new one, mostly from itself. Then
-//! each damaged file is replaced by one rename. Files that the manifest does not name are left alone.
+//! A damaged release stays in place, because a service may be running from it. It is fetched again
+//! like a new release, mostly from its own intact chunks. Each damaged file is then replaced with
+//! one rename. Files that are not in the manifest are left alone.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,11 +25,8 @@ use baton_files::walk::RELEASE_MODE_BITS;
 const WRITABLE_DIR_MODE: u32 = 0o755;
 
 impl Store {
-    /// Hashes all files of a staged release. Returns the paths that differ from its manifest. If there are any, the release can be
-    /// [begun](Self::begin) again.
-    ///
-    /// # Errors
-    /// The release is not staged.
+    /// Hashes all files of a staged release, and returns the paths that differ from its manifest.
+    /// If there are any, [`Self::begin`] can start a repair. Fails if the release is not staged.
     pub fn check(&self, release: ReleaseId) -> Result<Vec<PathBuf>, StoreError> {
         let dir = self.release_dir(release)?;
         let tree = dir.join(TREE);
@@ -39,10 +37,7 @@ impl Store {
         Ok(self.record_damage(release, damaged))
     }
 
-    /// Like [`Self::check`], but does not read a file again that is unchanged since it was hashed.
-    ///
-    /// # Errors
-    /// The release is not staged.
+    /// Like [`Self::check`], but skips files that are unchanged since they were last hashed.
     pub fn check_changed(&self, release: ReleaseId) -> Result<Vec<PathBuf>, StoreError> {
         let dir = self.release_dir(release)?;
         let tree = self.staged_tree(release).ok();
@@ -53,7 +48,7 @@ impl Store {
         Ok(self.record_damage(release, paths(&tree.dir, &damaged)))
     }
 
-    /// Returns the entries that differ from the manifest, and those below them.
+    /// Returns the entries that differ from the manifest, and all entries below them.
     fn damaged_entries<'a>(
         &self,
         tree: &Path,
@@ -66,7 +61,8 @@ impl Store {
         });
         let mut damaged = BTreeMap::new();
         for (entry, is_intact) in manifest.entries().iter().zip(results.unwrap_or_default()) {
-            // Content that is found through a link in the place of its directory would vanish with that link.
+            // If a symlink has replaced a directory, content that is reached through it would
+            // vanish with the symlink.
             if !is_intact || entry.path.parent().is_some_and(|parent| damaged.contains_key(parent))
             {
                 damaged.insert(entry.path.as_str(), entry);
@@ -82,7 +78,8 @@ impl Store {
         damaged
     }
 
-    /// Replaces what is damaged in the release at `to` with its counterpart in the complete and synced copy at `from`.
+    /// Replaces the damaged entries of the release at `to` with those of the complete, synced copy
+    /// at `from`.
     pub(super) fn repair(
         &self,
         from: &Path,
@@ -110,7 +107,8 @@ fn paths(tree: &Path, entries: &[&ManifestEntry]) -> Vec<PathBuf> {
     entries.iter().map(|it| path_in_tree(tree, &it.path)).collect()
 }
 
-/// Returns whether the header and the manifest in `dir` are those of the release, without decoding the manifest.
+/// Returns whether the header and the manifest in `dir` are those of the release, without decoding
+/// the manifest.
 fn has_manifest(dir: &Path, release: ReleaseId) -> bool {
     let header = read_header(dir, release).and_then(|signed| decode_header(release, &signed));
     header.is_ok_and(|decoded| {
@@ -118,7 +116,7 @@ fn has_manifest(dir: &Path, release: ReleaseId) -> bool {
     })
 }
 
-/// Puts one entry of the release at `from` in the place of the damaged one in `to`, which moves to `aside`.
+/// Replaces a damaged entry in `to` with the entry from `from`. The damaged entry moves to `aside`.
 fn replace(from: &Path, to: &Path, entry: &ManifestEntry, aside: &Path) -> Result<(), StoreError> {
     let [good, bad] = [from, to].map(|dir| path_in_tree(&dir.join(TREE), &entry.path));
     let (Some(good_parent), Some(parent)) = (good.parent(), bad.parent()) else { return Ok(()) };
@@ -141,13 +139,15 @@ fn replace(from: &Path, to: &Path, entry: &ManifestEntry, aside: &Path) -> Resul
     disk::sync_dir(parent)
 }
 
-/// Keeps what was found at `path` in the new directory `dir`, because a person or a service may have changed it on purpose.
+/// Preserves the entry at `path` in the new directory `dir`, because an admin or a service may have
+/// changed it on purpose.
 fn set_aside(path: &Path, dir: &Path, entry: &ManifestEntry) -> Result<(), StoreError> {
     let damaged = dir.parent().unwrap_or(dir);
     disk::ensure_private_dir(damaged)?;
     disk::ensure_dir(dir)?;
     let aside = dir.join(path.file_name().unwrap_or_default());
-    // With a link, the path never lacks its file. A directory can neither be linked nor be replaced by a rename.
+    // A hard link keeps the file available at `path` throughout. A directory can be neither linked
+    // nor replaced by a rename.
     if matches!(entry.kind, EntryKind::Dir { .. }) || !disk::hard_link(path, &aside) {
         disk::rename(path, &aside)?;
     }

@@ -1,7 +1,9 @@
-//! Copying of one file into a new release, and its cutting into chunks.
+//! Copies one file into a new release, and splits it into content-defined chunks.
 //!
-//! Threads cut the segments of a large file at the same time, each as if a chunk began with it. A boundary depends only on the bytes
-//! since the last one. So the true chunks soon reach a boundary that the next segment has found too, and are the same from there on.
+//! The segments of a large file are chunked in parallel, each as if a chunk started at its first
+//! byte. A boundary depends only on the bytes since the previous boundary. The true chunk sequence
+//! therefore soon reaches a boundary that the next segment has also found, and both agree from
+//! there on.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -20,24 +22,26 @@ use baton_files::error::{SourceError, StoreError};
 use baton_files::parallel;
 use baton_files::stamp::FileStamp;
 
-/// Size of a segment, in chunks of the largest size. Some of its chunks are cut twice.
+/// Size of a segment, in multiples of the maximum chunk size. A few chunks of each segment are
+/// computed twice.
 const SEGMENT_CHUNKS: u64 = if cfg!(test) { 6 } else { 256 };
 
-/// Size of one read, in chunks of the largest size.
+/// Size of one read, in multiples of the maximum chunk size.
 const READ_CHUNKS: usize = 4;
 
 /// Chunks with their offsets, in order.
 type OffsetChunks = Vec<(u64, ChunkRef)>;
 
-/// Takes chunks that follow each other, as soon as the copy has them. The first few of a segment may be none of the whole file.
+/// Callback that receives consecutive chunks as soon as they are in the copy. The first few chunks
+/// of a segment may not be chunks of the final file.
 pub(super) type OfferFn<'a> = &'a (dyn Fn(&[(u64, ChunkRef)]) + Sync);
 
-/// Chunks that are offered together.
+/// Number of chunks that are offered in one batch.
 const OFFER_BATCH_CHUNKS: usize = 64;
 
 /// File that is being copied. Only bytes that are in the copy are hashed.
 struct FileCopy<'a> {
-    /// Original with its path; `None` if the copy shares its blocks, and is complete already.
+    /// The original and its path. `None` if the copy is a reflink, and so already complete.
     original: Option<(&'a File, &'a Path)>,
     copy: &'a File,
     path: &'a Path,
@@ -45,8 +49,9 @@ struct FileCopy<'a> {
     params: ChunkParams,
 }
 
-/// Copies a file of one small chunk, as most files of a release are, and gives it its mode. Returns its entry with that chunk, or
-/// `None` for anything that needs [`copy_and_chunk`].
+/// Fast path for a file with a single small chunk, as most files of a release are: copies it and
+/// sets its mode. Returns its entry with that chunk, or `None` if the file needs
+/// [`copy_and_chunk`].
 pub(super) fn copy_small(
     (originals, source): (&DirHandle, &Path),
     (copies, tree): (&DirHandle, &Path),
@@ -73,7 +78,8 @@ pub(super) fn copy_small(
     Ok(Some(ManifestEntry { path: path.clone(), kind }))
 }
 
-/// Copies a file of `size` bytes, and returns its chunks. Tells `progress` the bytes that are done, piece by piece.
+/// Copies a file of `size` bytes, and returns its chunks. Calls `progress` with the length of each
+/// piece that is done.
 pub(super) fn copy_and_chunk(
     from: &Path,
     to: &Path,
@@ -103,7 +109,7 @@ pub(super) fn copy_and_chunk(
 }
 
 impl FileCopy<'_> {
-    /// Copies a segment. Returns its chunks, without those whose end may lie in the next segment.
+    /// Copies a segment and returns its chunks, except for those that may end in the next segment.
     fn chunk_segment(
         &self,
         segment: Range<u64>,
@@ -113,7 +119,7 @@ impl FileCopy<'_> {
         let (mut cuts, mut offered, mut start) = (OffsetChunks::new(), 0, segment.start);
         let read_size = self.params.max() * READ_CHUNKS;
         let capacity = (segment.end - start).min((read_size + self.params.max()) as u64);
-        // The window begins with the bytes that are read and not cut yet.
+        // The window starts with the bytes that have been read but not yet chunked.
         let (mut window, mut uncut) = (vec![0; capacity as usize], 0);
         for offset in segment.clone().step_by(read_size) {
             let len = (segment.end - offset).min(read_size as u64);
@@ -136,7 +142,7 @@ impl FileCopy<'_> {
         Ok(cuts)
     }
 
-    /// Copies a range, whose content `bytes` then has.
+    /// Copies a range, and leaves its content in `bytes`.
     fn copy_range(&self, offset: u64, bytes: &mut [u8]) -> Result<(), StoreError> {
         let (file, path) = self.original.unwrap_or((self.copy, self.path));
         match file.read_exact_at(bytes, offset) {
@@ -151,7 +157,7 @@ impl FileCopy<'_> {
         Ok(())
     }
 
-    /// Returns the reference to a chunk. A chunk of zeros becomes a hole.
+    /// Hashes a chunk. A chunk of zeros becomes a hole.
     fn hash(&self, offset: u64, chunk: &[u8]) -> ChunkRef {
         if disk::is_zero(chunk) {
             disk::punch_hole(self.copy, offset, chunk.len());
@@ -159,7 +165,8 @@ impl FileCopy<'_> {
         ChunkRef::from_bytes(chunk)
     }
 
-    /// Returns the chunks that one pass over the whole file would find. Cuts those that no segment has.
+    /// Merges the segments into the chunks that a single pass over the file would find. Computes
+    /// the chunks that no segment has.
     fn join(&self, segments: Vec<OffsetChunks>) -> Result<Vec<ChunkRef>, StoreError> {
         let mut known = segments.into_iter().flatten().peekable();
         let (mut chunks, mut start) = (Vec::new(), 0);
@@ -195,7 +202,8 @@ mod tests {
 
     #[test]
     fn parallel_chunking_matches_a_single_pass() {
-        // Zeros have no boundaries of their own, so the segments in them find none of the true chunks.
+        // A run of zeros has no content-defined boundaries, so the segments inside it find none of
+        // the true chunks.
         let bytes = [noise(2_500_000, 1), vec![0; 2_500_000], noise(2_340_032, 2)].concat();
         let dir = temp();
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));

@@ -1,4 +1,5 @@
-//! Copy of a staged release outside the store. This needs no open store, so another process can make it.
+//! Copies a staged release out of the store. This needs no open store, so another process can do
+//! it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,10 +17,11 @@ use super::tree::Tree;
 use baton_files::error::StoreError;
 use baton_files::parallel;
 
-/// Writes the files of the release whose `tree` is staged into the empty directory `to`, and syncs them. Each chunk is verified.
+/// Copies the files of the release staged at `tree` into the empty directory `to`, and syncs them.
+/// Each chunk is verified.
 ///
 /// # Errors
-/// The release is damaged, a disk fails, or `stop` was set. `to` then holds a part of the files.
+/// The release is damaged, a disk fails, or `stop` was set. `to` may then hold some of the files.
 pub fn copy_release(
     release: ReleaseId,
     tree: &Path,

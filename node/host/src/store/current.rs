@@ -1,4 +1,5 @@
-//! Link to the release that each group runs, and each of two slots. It is replaced in one step.
+//! The symlinks under `current/`, which point to the release that a group, or one of its two slots,
+//! runs. Each is replaced atomically.
 
 use std::fs;
 use std::io;
@@ -11,21 +12,20 @@ use super::{Store, disk};
 use baton_files::error::IoContext;
 use baton_files::error::StoreError;
 
-/// Returns the release whose files lie in `tree`, which may be a path on another mount of the file system.
+/// Returns the release whose files are in `tree`, which may be a path on another mount of the file
+/// system.
 pub fn release_of_tree(tree: &Path) -> Option<ReleaseId> {
     Layout::release_of_link(tree)
 }
 
-/// Returns the stored files of another release of the service that has a release in `tree`.
+/// Given the `tree` of one release, returns the tree of another release of the same service.
 pub fn sibling_tree(tree: &Path, release: ReleaseId) -> Option<PathBuf> {
     Some(tree.parent()?.with_file_name(release.to_string()).join(TREE))
 }
 
 impl Store {
-    /// Points the link `name` at a staged release, durably and in one step.
-    ///
-    /// # Errors
-    /// The release is not staged, or the link cannot be replaced. The link is then unchanged.
+    /// Points the symlink `name` at a staged release, atomically and durably. On an error, the
+    /// symlink is unchanged.
     pub fn set_current(&self, name: &str, release: ReleaseId) -> Result<(), StoreError> {
         self.set_current_in(name, release, Path::new(TREE))
     }
@@ -51,10 +51,7 @@ impl Store {
         disk::sync_dir(&currents)
     }
 
-    /// Removes the link `name`, if it exists.
-    ///
-    /// # Errors
-    /// The link cannot be removed.
+    /// Removes the symlink `name`, if it exists.
     pub fn remove_current(&self, name: &str) -> Result<(), StoreError> {
         if self.current(name)?.is_some() {
             disk::remove_file(&self.layout.current(name))?;
@@ -62,15 +59,11 @@ impl Store {
         disk::sync_dir(&self.layout.currents())
     }
 
-    /// Returns the path of the link `name`, which leads to the files of its release.
     pub fn current_link(&self, name: &str) -> PathBuf {
         self.layout.current(name)
     }
 
-    /// Returns the release that the link `name` points at, if there is one.
-    ///
-    /// # Errors
-    /// The link cannot be read.
+    /// Returns the release that the symlink `name` points to, if there is one.
     pub fn current(&self, name: &str) -> Result<Option<ReleaseId>, StoreError> {
         let link = self.layout.current(name);
         match fs::read_link(&link) {

@@ -1,5 +1,5 @@
-//! Operations on the file system, each with its path in the error. Nothing else in the store changes the disk,
-//! so that a test can replay all changes up to a power cut.
+//! File system operations that include the path in their errors. Nothing else in the store changes
+//! the disk, so a test can record all changes and replay them up to a simulated power cut.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
@@ -20,14 +20,15 @@ use baton_files::error::{IoContext, StoreError};
 use baton_files::file::{AtomicWriter, ReplaceStep};
 use baton_files::walk::sorted_entries;
 
-/// Mode of everything that is not complete yet. No other user needs access to it.
+/// Modes of incomplete files and directories. No other user needs access to them.
 const PRIVATE_FILE: u32 = FileAccess::Private.file_mode();
 const PRIVATE_DIR: u32 = FileAccess::Private.directory_mode();
 
 /// Block size. Smaller runs of zeros do not become holes.
 const BLOCK_BYTES: usize = 4096;
 
-/// Smallest write whose writeback starts at once. Smaller ones wait for the sync at the end.
+/// Writes of at least this size start their writeback immediately. Smaller ones wait for the final
+/// sync.
 pub(super) const WRITEBACK_BYTES_MIN: usize = 16 * 1024;
 
 /// Makes the entries of a directory durable.
@@ -46,7 +47,7 @@ pub(super) fn sync(file: &File, path: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Makes everything durable in the file system that holds `path`.
+/// Syncs the whole file system that holds `path`.
 pub(super) fn sync_file_system(path: &Path) -> Result<(), StoreError> {
     let file = File::open(path).at("open", path)?;
     kernel::sync_file_system(&file).at("sync the file system of", path)?;
@@ -69,7 +70,8 @@ pub(super) fn remove_file(path: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Removes the files below a directory, so that their other names keep their hashes.
+/// Removes the files below a directory through the hash cache, so that their other hard links keep
+/// their cached hashes.
 pub(super) fn remove_files(path: &Path, hashes: &HashCache) -> io::Result<()> {
     fn remove_in(dir: &DirHandle, hashes: &HashCache) -> io::Result<()> {
         for entry in dir.entries()? {
@@ -89,7 +91,7 @@ pub(super) fn remove_files(path: &Path, hashes: &HashCache) -> io::Result<()> {
     remove_in(&DirHandle::open(path)?, hashes)
 }
 
-/// Removes a directory with all its content, even where the modes in it forbid that.
+/// Removes a directory and its content, even if the modes inside it forbid that.
 pub(super) fn remove_tree(path: &Path) -> Result<(), StoreError> {
     match baton_files::remove::tree(path) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -113,7 +115,7 @@ fn make_dirs_writable(path: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Makes a link, unless an interrupted attempt has already made it.
+/// Creates a symlink, unless an interrupted attempt has already created it.
 pub(super) fn ensure_symlink(path: &Path, target: &Path) -> Result<(), StoreError> {
     match symlink(target, path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -146,7 +148,7 @@ fn ensure_dir_with(path: &Path, access: FileAccess) -> Result<(), StoreError> {
     }
 }
 
-/// Like [`ensure_dir`], and gives the owner all rights in the directory, which the mode of a release may not.
+/// Like [`ensure_dir`], but gives the owner full access, which the mode in a release may not.
 pub(super) fn ensure_private_dir(path: &Path) -> Result<(), StoreError> {
     ensure_dir_with(path, FileAccess::Private)?;
     set_mode(path, PRIVATE_DIR)
@@ -179,13 +181,13 @@ pub(super) fn set_len(file: &File, path: &Path, len: u64) -> Result<(), StoreErr
     Ok(())
 }
 
-/// Opens a file to be filled, and creates it if it is not there.
+/// Opens a file for writing chunks, creating it if necessary.
 pub(super) fn open_to_fill(path: &Path) -> Result<File, StoreError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);
     options.custom_flags(libc::O_NOFOLLOW);
     let file = match FileAccess::Private.open(&mut options, path) {
-        // Interrupted sealing has left the release's own mode.
+        // An interrupted seal has already applied the mode from the release.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied && path.exists() => {
             set_mode(path, PRIVATE_FILE)?;
             FileAccess::Private.open(&mut options, path).at("open", path)?
@@ -197,7 +199,8 @@ pub(super) fn open_to_fill(path: &Path) -> Result<File, StoreError> {
     Ok(file)
 }
 
-/// Makes a file of a closed tree with all its bytes and its final mode. It must not exist yet.
+/// Creates a new file with its full content and final mode, in a tree that other users cannot
+/// access yet.
 pub(super) fn write_whole(
     tree: &DirHandle,
     entry: &SafePath,
@@ -215,13 +218,15 @@ pub(super) fn write_whole(
     Ok(())
 }
 
-/// Returns whether [`write_whole`] suits a file. Zeros become a hole, larger files start their
-/// writeback early, and the daemon must still be able to read the file.
+/// Returns whether a file qualifies for [`write_whole`]. It does not if it is all zeros (it becomes
+/// a hole), if it is large (its writeback starts early), or if the daemon could not read it
+/// afterwards.
 pub(super) fn can_write_whole(mode: u32, bytes: &[u8]) -> bool {
     bytes.len() < WRITEBACK_BYTES_MIN && mode & 0o400 != 0 && !is_zero(bytes)
 }
 
-/// Writes a small private file atomically. After a crash it has either all new bytes or its old content.
+/// Writes a small private file atomically. After a crash it has either all new bytes or its old
+/// content.
 pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     write_atomically_with(FileAccess::Private, path, bytes)
 }
@@ -249,14 +254,14 @@ pub fn write_atomically_with(
     AtomicWriter::durable(access).write_checked(path, bytes, |_| Ok(()), on_step).at("write", path)
 }
 
-/// Reads exactly `len` bytes from `offset` on; `None` if the file ends before.
+/// Reads exactly `len` bytes at `offset`. Returns `None` if the file is too short.
 pub(super) fn read_at(
     file: &File,
     path: &Path,
     offset: u64,
     len: usize,
 ) -> Result<Option<Vec<u8>>, StoreError> {
-    // The room is not filled with zeros first.
+    // Read into spare capacity, to avoid zeroing the buffer first.
     let mut bytes = Vec::with_capacity(len);
     while bytes.len() < len {
         let at = offset + bytes.len() as u64;
@@ -270,8 +275,8 @@ pub(super) fn read_at(
     Ok(Some(bytes))
 }
 
-/// Writes `bytes` at `offset` and starts their writeback to the disk, so that the sync at the end has little
-/// left to do. Zeros become a hole.
+/// Writes `bytes` at `offset` and starts their writeback to the disk, so that the sync at the end
+/// has little left to do. Zeros become a hole.
 pub(super) fn write_at(
     file: &File,
     path: &Path,
@@ -295,12 +300,13 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
     bytes.iter().all(|&byte| byte == 0)
 }
 
-/// Makes a hole. Returns `false` if the file system has none or the range is too short to be worth one.
+/// Returns `false` if the file system does not support holes, or if the range is too short to be
+/// worth one.
 pub(super) fn punch_hole(file: &File, offset: u64, len: usize) -> bool {
     len >= BLOCK_BYTES && kernel::punch_hole(file, offset..offset + len as u64).is_ok()
 }
 
-/// Gives a file a second name; `false` if the file system refuses.
+/// Returns `false` if the file system refuses the link.
 pub(super) fn hard_link(from: &Path, to: &Path) -> bool {
     if let Err(error) = fs::hard_link(from, to) {
         tracing::trace!(path = %to.display(), %error, "no hard link");
@@ -323,7 +329,7 @@ pub(super) fn link_entry(from: &DirHandle, to: &DirHandle, entry: &SafePath) -> 
     Ok(())
 }
 
-/// Lets `to` share the blocks of `from`; `false` if the file system cannot.
+/// Makes `to` a reflink copy of `from`. Returns `false` if the file system cannot do that.
 pub(super) fn reflink(from: &File, to: &File, path: &Path) -> bool {
     if let Err(error) = kernel::share_blocks(from, to) {
         tracing::trace!(path = %path.display(), %error, "no shared blocks");

@@ -1,5 +1,5 @@
-//! Cache of open files that have several chunks. A chunk is read or written in microseconds, and opening its file each time would cost
-//! as much again.
+//! LRU cache of open files that have several chunks. Reading or writing a chunk takes microseconds,
+//! and opening the file each time would double that cost.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -9,13 +9,13 @@ use baton_base::id::ReleaseId;
 
 use baton_files::error::StoreError;
 
-/// Files that are open at the same time. The usual limit for a process is 1024, and it needs sockets as well.
+/// Limit on open files. A process usually gets 1024 descriptors, and also needs them for sockets.
 const OPEN_MAX: usize = 256;
 
-/// Key of an open file: its release, the purpose that it was opened for, and its position in the manifest.
+/// Key of an open file: its release, the purpose that it was opened for, and its position in the
+/// manifest.
 pub(super) type FileKey = (ReleaseId, OpenMode, usize);
 
-/// Purpose that a file was opened for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum OpenMode {
     Write,
@@ -29,7 +29,7 @@ pub(super) struct FileCache(Mutex<CacheState>);
 struct CacheState {
     /// Open files, each with the time of its last use.
     files: BTreeMap<FileKey, (u64, Arc<File>)>,
-    /// Number of uses so far.
+    /// Logical clock, which advances on every use.
     clock: u64,
 }
 
@@ -43,7 +43,7 @@ impl FileCache {
         if let Some(file) = self.lock().touch(key) {
             return Ok(file);
         }
-        // The lock is not held here, because the disk may take its time.
+        // Do not hold the lock while opening, because the disk may be slow.
         let file = Arc::new(open()?);
         Ok(self.lock().insert(key, file))
     }

@@ -29,7 +29,7 @@ pub(super) const MANIFEST_PART: &str = "manifest.part";
 pub(super) const STAMPS: &str = "stamps";
 pub(super) const TREE: &str = "tree";
 
-/// Data directory.
+/// Paths within the data directory.
 #[derive(Debug)]
 pub(super) struct Layout {
     pub root: PathBuf,
@@ -70,7 +70,8 @@ impl Layout {
         self.currents().join(name)
     }
 
-    /// Returns the target of a group's link. It is relative, so that the data directory can be moved.
+    /// Returns the target of a group's link. It is relative, so that the data directory can be
+    /// moved.
     pub fn link(service: &ServiceName, release: ReleaseId) -> PathBuf {
         Path::new("../releases").join(service.as_str()).join(release.to_string()).join(TREE)
     }

@@ -1,17 +1,23 @@
-//! Store of the releases on this host's disk: made of directories, filled chunk by chunk, served, and removed.
+//! The store of releases on this host's disk. It creates releases from directories, receives them
+//! chunk by chunk, serves them, and removes them.
 //!
-//! All functions are synchronous and take `&self`, so call them from blocking tasks. No byte that fails its
-//! hash is written. A release is *staged* when its directory stands under `releases/`. It gets
-//! there by one rename after everything in it was synced, so no other record is needed. An incomplete release
-//! is hashed again after a restart, and goes on from there.
+//! All functions are synchronous and take `&self`, so call them from blocking tasks. Data that
+//! fails its hash check is never written.
 //!
-//! * [`Store::pack`]: makes a directory into a staged release
-//! * [`Store::begin`], [`Store::write_manifest_piece`], [`Store::prepare`], [`Store::write_chunk`],
-//!   [`Store::seal`]: receive a release from the mesh; [`Store::reserve_portion`]: chunks that come before it
-//! * [`Store::export`], [`Store::import`]: a release in one file, from a machine that is in no mesh
-//! * [`Store::read_chunk`], [`Store::read_manifest_piece`]: serve a release to the mesh
-//! * [`Store::check`], [`Store::scrub`]: find damage in a staged release; [`copy_release`]: its files for other uses
-//! * [`Store::set_current`], [`Store::retain`]: choose what runs, and remove releases
+//! A release is *staged* when its directory is under `releases/`. It moves there with a single
+//! rename, after all of its content is synced, so no other record is needed. After a restart, an
+//! incomplete release is hashed again and resumes from there.
+//!
+//! - [`Store::pack`]: turn a directory into a staged release
+//! - [`Store::begin`], [`Store::write_manifest_piece`], [`Store::prepare`], [`Store::write_chunk`],
+//!   [`Store::seal`]: receive a release from the mesh
+//! - [`Store::reserve_portion`]: receive chunks before their release is complete on the seed
+//! - [`Store::export`], [`Store::import`]: transfer a release as one file, from a machine outside
+//!   the mesh
+//! - [`Store::read_chunk`], [`Store::read_manifest_piece`]: serve a release to the mesh
+//! - [`Store::check`], [`Store::scrub`]: find damage in a staged release
+//! - [`copy_release`]: copy a release's files out of the store
+//! - [`Store::set_current`], [`Store::retain`]: choose what runs, and remove releases
 
 mod acl;
 mod assets;
@@ -75,8 +81,8 @@ use layout::{HEADER, Layout, MANIFEST, TREE};
 use partial::PartialRelease;
 use tree::Tree;
 
-/// Staged releases whose manifests are kept in memory to serve from. Each takes some 30 MiB for a release of 16
-/// GiB.
+/// Number of staged releases whose manifests are cached in memory for serving. A release of 16 GiB
+/// takes about 30 MiB.
 const CACHED_TREES_MAX: usize = 4;
 
 /// Releases on this host's disk.
@@ -87,11 +93,11 @@ pub struct Store {
     hashes: HashCache,
     portions: portions::Portions,
     state: Mutex<State>,
-    /// Lock that keeps those who serve a release away while it is on its way to the staged ones.
+    /// Blocks readers while a release's directory is moved to `releases/`.
     moving: RwLock<()>,
-    /// Lock that is held while retired releases are deleted.
+    /// Held while retired releases are deleted.
     purging: Mutex<()>,
-    /// Lock that is held while a mountable tree is made or updated.
+    /// Held while a mountable tree is created or updated.
     mirroring: Mutex<()>,
     /// Lock file, held as long as the store is open.
     _lock: File,
@@ -99,18 +105,17 @@ pub struct Store {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Every staged release.
     staged: BTreeMap<ReleaseId, StagedRelease>,
-    /// Releases that were packed here, or are read from a file, and have not been in a `keep` of [`Store::retain`] yet. Its caller may
-    /// not have heard of them.
+    /// Releases that were packed or imported here, and have not yet appeared in a `keep` argument
+    /// of [`Store::retain`]. Its caller may not know about them yet, so they must not be removed.
     unacknowledged: BTreeSet<ReleaseId>,
     /// Staged releases in which a check has found damage.
     damaged: BTreeSet<ReleaseId>,
-    /// Releases that this process is filling.
+    /// Releases that this process is receiving.
     partial: BTreeMap<ReleaseId, Arc<PartialRelease>>,
     /// Releases that were packed here, and are served while they are synced.
     offered: BTreeMap<ReleaseId, Arc<Tree>>,
-    /// Trees of staged releases that are served, the last used one at the end.
+    /// LRU cache of the trees of staged releases. The most recently used one is last.
     cached_trees: Vec<(ReleaseId, Arc<Tree>)>,
     /// Directories in the trash that nobody is deleting yet.
     retired: Vec<PathBuf>,
@@ -121,11 +126,8 @@ struct State {
 /// Release that is complete, verified and synced on this disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StagedRelease {
-    /// Id of the release.
     pub id: ReleaseId,
-    /// Service of the release.
     pub service: ServiceName,
-    /// Version of the release.
     pub version: Version,
     /// Sequence number within the service.
     pub sequence: Sequence,
@@ -141,11 +143,11 @@ impl StagedRelease {
 }
 
 impl Store {
-    /// Opens the store in `data_dir`, creates it if it is not there, and empties its trash.
+    /// Opens the store in `data_dir`, creating it if necessary, and empties its trash. A release
+    /// with an unreadable header is logged and skipped, because it can be fetched again.
     ///
     /// # Errors
-    /// Another process has the store open, or the directory cannot be used. A release with an unreadable header
-    /// is left out and logged, as it can be fetched again.
+    /// Another process has the store open, or the directory cannot be used.
     pub fn open(data_dir: &Path) -> Result<Self, StoreError> {
         FileAccess::Traversable.ensure_directory(data_dir).at("make the directory", data_dir)?;
         if let Err(error) = FileAccess::Traversable.restrict_directory(data_dir) {
@@ -183,7 +185,7 @@ impl Store {
         &self.layout.root
     }
 
-    /// Returns every staged release, by service and sequence.
+    /// Returns all staged releases, sorted by service and sequence.
     pub fn list(&self) -> Vec<StagedRelease> {
         let mut list: Vec<_> = self.state().staged.values().cloned().collect();
         list.sort_by(|a, b| (&a.service, a.sequence, a.id).cmp(&(&b.service, b.sequence, b.id)));
@@ -195,18 +197,13 @@ impl Store {
         self.state().staged.contains_key(&release)
     }
 
-    /// Returns the directory with the files of a staged release, from which its processes run.
-    ///
-    /// # Errors
-    /// The release is not staged.
+    /// Returns the directory with a staged release's files, from which its processes run. Fails if
+    /// the release is not staged.
     pub fn tree(&self, release: ReleaseId) -> Result<PathBuf, StoreError> {
         Ok(self.release_dir(release)?.join(TREE))
     }
 
-    /// Returns the signed header of a release that is staged or being filled.
-    ///
-    /// # Errors
-    /// The release is not here, or its header cannot be read.
+    /// Returns the signed header of a release that is staged or being received.
     pub fn header(&self, release: ReleaseId) -> Result<SignedHeader, StoreError> {
         let dir = self.release_dir(release).unwrap_or_else(|_| self.layout.partial(release));
         if !dir.exists() {
@@ -227,8 +224,8 @@ impl Store {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Every change under the lock is a single insertion or removal, so a panic of another thread leaves
-        // nothing half done.
+        // Every change under the lock is a single insertion or removal, so a panic of another
+        // thread leaves nothing half done.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -238,7 +235,8 @@ impl Store {
         Ok(self.layout.release(&staged.service, release))
     }
 
-    /// Returns the manifest of a staged release and the places of its chunks, from memory or from the disk.
+    /// Returns the manifest and the chunk locations of a staged release, from the cache or from
+    /// disk.
     fn staged_tree(&self, release: ReleaseId) -> Result<Arc<Tree>, StoreError> {
         if let Some(tree) = self.state().cached_tree(release) {
             return Ok(tree);
@@ -340,7 +338,7 @@ pub(crate) fn read_manifest(dir: &Path, release: ReleaseId) -> Result<Manifest, 
         .map_err(|cause| StoreError::Manifest { release, cause })
 }
 
-/// Decodes a header, and checks that it can be used.
+/// Decodes and validates a header.
 fn decode_header(release: ReleaseId, signed: &SignedHeader) -> Result<Header, StoreError> {
     let header = signed.header().map_err(Into::into);
     let checked = header.and_then(|header| header.check().map(|()| header));

@@ -1,7 +1,8 @@
-//! Trees that a unit can mount together with the paths of `persist`.
+//! Trees onto which a unit can mount the `persist` paths.
 //!
-//! Each such path needs a place in the release. The stored files are never changed for that, so that every version of baton can start
-//! them. A second tree beside them has the places, and a hard link to each file.
+//! Each `persist` path needs a placeholder in the release: a mount point or a symlink. The stored
+//! files are never changed for this, so that every version of baton can start them. Instead, a
+//! second tree next to them has the placeholders, and a hard link to each file.
 
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
@@ -23,17 +24,17 @@ use baton_files::error::StoreError;
 use baton_files::parallel;
 use baton_files::walk::sorted_entries;
 
-/// Beginning of the name of each such tree.
+/// Prefix of the directory name of a mountable tree.
 const PREFIX: &str = "for-";
 
-/// Entry that a tree has in the place of whatever the release has there.
+/// An entry that a mountable tree has instead of whatever the release has at that path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Placeholder {
     /// An empty directory.
     Directory,
     /// An empty file.
     File,
-    /// A link with this target.
+    /// A symlink with this target.
     Link(PathBuf),
 }
 
@@ -47,7 +48,8 @@ impl Placeholder {
     }
 
     fn create(&self, tree: &Path, inside: &Path) -> io::Result<()> {
-        // A link of the release, or an earlier place, would lead root's deletion out of the tree.
+        // A symlink in the release, or an earlier placeholder, could redirect root's deletion to
+        // outside the tree.
         let make_missing: crate::dir_handle::CreateDirFn = |path| match path.symlink_metadata() {
             Ok(metadata) if metadata.is_dir() => Ok(()),
             Ok(_) => Err(io::Error::other(format!(
@@ -72,8 +74,9 @@ impl Placeholder {
 }
 
 impl Store {
-    /// Returns a tree with the files of a release and these places, and makes it first if necessary. Other places get another tree, so
-    /// that none changes under a process that runs.
+    /// Returns a tree with the release's files and these placeholders, creating it if necessary.
+    /// Different placeholders get a different tree, so that no tree changes under a running
+    /// process.
     pub fn mountable_tree(
         &self,
         release: ReleaseId,
@@ -97,12 +100,12 @@ impl Store {
         if mountable.exists() {
             return Ok(mountable);
         }
-        // A task may ask for the tree while it is being made ahead.
+        // Another thread may have been creating the tree in advance.
         let _mirroring = lock_ignoring_poison(&self.mirroring);
         if mountable.exists() {
             return Ok(mountable);
         }
-        // The next start of the daemon removes what a crash leaves under such a name.
+        // If a crash leaves this directory behind, the daemon removes it at its next start.
         let new = self.layout.staging().join(format!("pack-{}", self.next_number()));
         let made = mirror(&tree, &new, &self.hashes)
             .and_then(|()| {
@@ -120,12 +123,14 @@ impl Store {
         disk::sync_dir(&tree.with_file_name("")).map(|()| mountable)
     }
 
-    /// Brings the mountable trees of a release up to date with its stored files: after a repair, a new owner or shared assets.
+    /// Updates the mountable trees of a release from its stored files, after a repair, a change of
+    /// owner, or the sharing of assets.
     pub fn refresh_mountable(&self, release: ReleaseId) -> Result<(), StoreError> {
         self.refresh_trees(&self.release_dir(release)?, &[Path::new("")])
     }
 
-    /// Like [`Self::refresh_mountable`], for some entries at the top of the release in `dir`.
+    /// Like [`Self::refresh_mountable`], but only for some top-level entries of the release in
+    /// `dir`.
     pub(super) fn refresh_trees(&self, dir: &Path, parts: &[&Path]) -> Result<(), StoreError> {
         let _mirroring = lock_ignoring_poison(&self.mirroring);
         let is_mountable = |path: &PathBuf| {
@@ -141,7 +146,8 @@ impl Store {
     }
 }
 
-/// Gives `to` each entry of `from`. An entry of another kind stays, as it is a place.
+/// Mirrors every entry of `from` into `to`. An existing entry of a different type stays, because it
+/// is a placeholder.
 fn mirror(from: &Path, to: &Path, hashes: &HashCache) -> io::Result<()> {
     let unfinished =
         parallel::walk_breadth_first((from.to_owned(), to.to_owned()), |(from, to)| {
@@ -149,7 +155,8 @@ fn mirror(from: &Path, to: &Path, hashes: &HashCache) -> io::Result<()> {
             let children = names.iter().map(|name| (from.join(name), to.join(name))).collect();
             io::Result::Ok((children, source.map(|source| (from.clone(), to.clone(), source))))
         })?;
-    // Content comes before its directory, whose mode may forbid writes, and whose owner could put links there.
+    // Handle the content before its directory, whose mode may forbid writes, and whose owner could
+    // plant symlinks.
     unfinished.iter().flatten().rev().try_for_each(|(from, to, source)| {
         lchown(to, Some(source.uid()), Some(source.gid()))?;
         fs::set_permissions(to, source.permissions())?;
@@ -157,13 +164,14 @@ fn mirror(from: &Path, to: &Path, hashes: &HashCache) -> io::Result<()> {
     })
 }
 
-/// Mirrors one entry, with the files in it. Returns the names in it that are left, and the facts of `from` if `to` is still to get its rights.
+/// Mirrors one entry, and the files directly inside it. Returns the names that remain to be
+/// mirrored, and the metadata of `from` if `to` still needs its owner and mode.
 fn mirror_entry(
     from: &Path,
     to: &Path,
     hashes: &HashCache,
 ) -> io::Result<(Vec<OsString>, Option<Metadata>)> {
-    // Removing a mount point would take the mount from a process that runs.
+    // Removing a mount point would detach the mount from a running process.
     let is_placeholder =
         |metadata: &Metadata| metadata.is_file() && metadata.len() == 0 && metadata.nlink() == 1;
     let (source, existing) = (from.symlink_metadata()?, to.symlink_metadata().ok());
@@ -175,7 +183,8 @@ fn mirror_entry(
         }
         Some(it) if it.ino() == source.ino() || it.is_dir() => {}
         Some(_) => {
-            // Other threads replace other files of this directory.
+            // The temporary name must be unique, because other threads replace other files in this
+            // directory.
             let name = blake3::hash(to.as_os_str().as_encoded_bytes()).to_hex();
             let new = to.with_file_name(format!(".baton-new-{name:.16}"));
             let _ = fs::remove_file(&new); // of a crash
@@ -194,7 +203,7 @@ fn mirror_entry(
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let name = entry.file_name();
-        // For nearly all files, the two listings tell enough.
+        // For nearly all files, the two directory listings are enough.
         match (entry.file_type()?.is_dir(), inodes.get(&name)) {
             (false, None) => {
                 hashes.link(&open_from, name.as_ref(), || open_to.hard_link(&open_from, &name))?;
@@ -203,14 +212,14 @@ fn mirror_entry(
             _ => remaining.push(name),
         }
     }
-    // Only a directory that not everybody may use has a list of readers.
+    // Only a directory that is not world-readable can have an ACL to copy.
     let permissions = DirPermissions::from_metadata(&source);
     let has_permissions =
         open_to.permissions()? == permissions && permissions.mode & 0o005 == 0o005;
     Ok((remaining, (!has_permissions).then_some(source)))
 }
 
-/// Makes a directory and its parents, which everybody may read whatever the daemon's umask is.
+/// Creates a directory and its parents as world-readable, regardless of the daemon's umask.
 fn create_public_dirs(path: &Path) -> io::Result<()> {
     if path.symlink_metadata().is_ok() {
         return Ok(());

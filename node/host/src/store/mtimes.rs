@@ -1,5 +1,6 @@
-//! Times of a release's files. A browser asks whether a file has changed since the time of its copy, so no time may go back
-//! from one release to the next, not even in a rollback.
+//! Adjusts the modification times of a release's files. Browsers revalidate with
+//! `If-Modified-Since`, so a file's time must never go back from one release to the next, not even
+//! in a rollback.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +16,8 @@ use baton_files::error::{IoContext, path_in_tree};
 use baton_files::parallel;
 
 impl Store {
-    /// Makes each file of `next` that differs from the one of `served` newer than that, and no other file older.
+    /// Makes each file that differs between the releases newer in `next` than in `served`, and each
+    /// unchanged file at least as new.
     ///
     /// # Errors
     /// A release is not staged, or a time cannot be set.
@@ -31,7 +33,7 @@ impl Store {
                 .and_then(|old_entry| modified(&path_in_tree(&old_tree, &old_entry.path)).ok());
             let minimum = match since {
                 Some(since) if is_same => since,
-                // HTTP counts whole seconds.
+                // HTTP dates have a resolution of one second.
                 Some(since) => {
                     since.checked_add(Duration::from_secs(1)).map_or(now, |it| it.max(now))
                 }

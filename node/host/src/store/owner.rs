@@ -1,4 +1,4 @@
-//! Owner of files that only some users may read.
+//! Sets the owner of those files of a release that are not world-readable.
 
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, lchown};
@@ -12,17 +12,18 @@ use baton_files::error::StoreError;
 use baton_files::error::{IoContext, path_in_tree};
 use baton_files::walk::RELEASE_MODE_BITS;
 
-/// Mode bits with which every user can read a file, or use a directory.
+/// Mode bits that let every user read a file, or list and enter a directory.
 const WORLD_READABLE_FILE: u32 = 0o004;
 const WORLD_READABLE_DIR: u32 = 0o005;
 
 impl Store {
-    /// Gives the files of a release that not everybody may read to `user`. A release does not name the owners of its
-    /// files, because users differ between servers. An earlier owner can still read them, because it may run the release for
-    /// another group than `group`.
+    /// Makes `user` the owner of the release's files that are not world-readable. A release records
+    /// no owners, because users differ between servers. The previous owner keeps read access,
+    /// because it may run the release for a group other than `group`.
     ///
     /// # Errors
-    /// There is no such user or release, an owner cannot be changed, or the user of another group would lose the files.
+    /// There is no such user or release, an owner cannot be changed, or the user of another group
+    /// would lose access.
     pub fn set_owner(
         &self,
         release: ReleaseId,
@@ -59,11 +60,12 @@ impl Store {
             }
             lchown(&path, Some(user), None).at("change the owner of", &path)?;
         }
-        // A tree that was made ahead shares the files, but has directories of its own.
+        // A mountable tree that was created in advance shares the files, but has its own
+        // directories.
         if has_directory { self.refresh_mountable(release) } else { Ok(()) }
     }
 
-    /// Returns another group than `group` that has a link to `release`.
+    /// Returns a group other than `group` whose `current` link points to `release`.
     fn other_group_running(&self, release: ReleaseId, group: &GroupName) -> Option<String> {
         std::fs::read_dir(self.layout.currents()).ok()?.flatten().find_map(|link| {
             let name = link.file_name().into_string().ok()?;
@@ -75,7 +77,7 @@ impl Store {
     }
 }
 
-/// Returns whether not everybody may read a file, or use a directory.
+/// Returns whether a file or directory is not world-readable.
 pub(super) fn is_restricted(entry: &ManifestEntry) -> bool {
     match entry.kind {
         EntryKind::File { mode, .. } => mode & WORLD_READABLE_FILE != WORLD_READABLE_FILE,

@@ -1,4 +1,5 @@
-//! Packing of a directory into a staged release. The release is a copy, so that no later change to the directory can reach the mesh.
+//! Packs a directory into a staged release. The release is a copy, so later changes to the
+//! directory cannot reach the mesh.
 
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
@@ -38,14 +39,12 @@ use baton_files::parallel;
 use baton_files::runnable::load_service_file;
 use baton_files::walk::{SourceListing, walk};
 
-/// Release to be made.
 #[derive(Clone, Debug)]
 pub struct PackRequest {
     /// Directory to release.
     pub source: PathBuf,
     /// Service of the release; `None` for the one in its `baton.toml`.
     pub service: Option<ServiceName>,
-    /// Version of the release.
     pub version: Version,
     /// Sequence number within the service.
     pub sequence: Sequence,
@@ -57,41 +56,35 @@ pub struct PackRequest {
     pub build: Option<BuildRecord>,
     /// Paths below the directory that are left out.
     pub except: Vec<PathBuf>,
-    /// Releases that the mesh knows, on this host or not. Their versions are taken.
+    /// Releases that the mesh knows, whether or not they are on this host. Their versions are
+    /// already in use.
     pub known: Vec<SignedHeader>,
 }
 
-/// Progress of packing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PackProgress {
-    /// Files that are done.
     pub files_done: u64,
-    /// Files in all.
     pub files: u64,
-    /// Bytes that are done.
     pub bytes_done: u64,
-    /// Bytes in all.
     pub bytes: u64,
 }
 
 /// Result of packing a directory.
 #[derive(Clone, Debug)]
 pub struct PackedRelease {
-    /// Id of the release.
     pub id: ReleaseId,
     /// Signed header, without signatures if the release is new: see [`Store::set_signatures`].
     pub signed: SignedHeader,
-    /// Decoded header.
     pub header: Header,
-    /// Manifest of the release.
     pub manifest: Arc<Manifest>,
     /// Files and directories with mode bits that a release does not carry, such as set-user-id.
     pub dropped_bits: Vec<SafePath>,
-    /// Whether the same version with the same contents was already staged, so that nothing was made.
+    /// Whether the same version with the same content was already staged, so that no new release
+    /// was created.
     pub was_staged: bool,
 }
 
-/// Counter of the progress over several threads.
+/// Adds up the progress of several threads.
 struct ProgressCounter<'a> {
     files: AtomicU64,
     bytes: AtomicU64,
@@ -100,10 +93,11 @@ struct ProgressCounter<'a> {
 }
 
 impl Store {
-    /// Makes a directory into a release and stages it. The release is not signed yet.
+    /// Packs a directory into a release and stages it. The release is not signed yet.
     ///
     /// # Errors
-    /// The directory is refused, with the path to blame, or the disk fails. Then nothing is left behind.
+    /// The directory is rejected (the error names the offending path), or the disk fails. Nothing
+    /// is left behind.
     pub fn pack(
         &self,
         request: &PackRequest,
@@ -112,11 +106,11 @@ impl Store {
         self.pack_and_offer(request, progress, None, &|_| {})
     }
 
-    /// Like [`Self::pack`]. Calls `offer` as soon as a new release can be served, which is before its files are synced. The
-    /// `sink` gets portions of large files earlier still.
+    /// Like [`Self::pack`], but calls `offer` as soon as a new release can be served, which is
+    /// before its files are synced. Portions of large files are sent even earlier.
     ///
     /// # Errors
-    /// As for [`Self::pack`], also after the offer.
+    /// As for [`Self::pack`]. An error can also occur after `offer` was called.
     pub fn pack_and_offer(
         &self,
         request: &PackRequest,
@@ -139,7 +133,7 @@ impl Store {
         let packed =
             self.pack_into(&dir, request, (&source, &listing, started), progress, sink, offer);
         let packed = packed.map_err(|error| match error.missing_bytes() {
-            // Only this function knows how much room would have been enough.
+            // Only this function knows how much space was needed.
             Some(_) => StoreError::NoSpace {
                 path: self.layout.root.clone(),
                 needed: listing.size_bytes,
@@ -147,7 +141,7 @@ impl Store {
             },
             None => error,
         });
-        // Packing has failed or made nothing new, so the copy has no use.
+        // If the directory is still there, packing failed or produced nothing new.
         if dir.exists() {
             let discarded = self.discard(&dir);
             return packed.and_then(|packed| discarded.map(|()| packed));
@@ -155,10 +149,7 @@ impl Store {
         packed
     }
 
-    /// Adds the publishers' signatures to a staged release, durably.
-    ///
-    /// # Errors
-    /// The release is not staged, or the disk fails.
+    /// Durably adds the publishers' signatures to a staged release.
     pub fn set_signatures(
         &self,
         release: ReleaseId,
@@ -187,7 +178,8 @@ impl Store {
         let params = self.chunk_params(&service, listing.size_bytes);
         let counter =
             ProgressCounter { files: 0.into(), bytes: 0.into(), totals: listing, report: progress };
-        // Packing a version again may have to repair its release, so all files are read then.
+        // Repacking an existing version may have to repair its release, so all files are read in
+        // that case.
         let is_new = !self
             .list()
             .iter()
@@ -207,7 +199,8 @@ impl Store {
             Ok::<_, StoreError>(None)
         })?;
         let mut has_mode = Vec::from_iter(entries.iter().map(Option::is_some));
-        // The largest files come first, so that their portions fill the links while the small ones are read.
+        // Start with the largest files, so that their portions keep the network busy while the
+        // small files are read.
         let unread =
             listing.entries.iter().enumerate().filter(|(at, _)| has_mode.get(*at) == Some(&false));
         let (mut large, small): (Vec<_>, Vec<_>) =
@@ -274,7 +267,7 @@ impl Store {
         let signed = match find_known_version(&header, &request.known, source)? {
             Some(known) => known.clone(),
             None => {
-                // The header shows who can read the manifest.
+                // The header's level shows which versions of baton can read the manifest.
                 let bytes = codec::encode_with_min_level(Level::for_frame(&frame), &header);
                 SignedHeader { bytes, signatures: Vec::new() }
             }
@@ -286,14 +279,16 @@ impl Store {
             }
             None => packed,
         };
-        // If no server has a sound copy of a release any more, its directory can still repair it.
+        // If no server has an intact copy of a release, packing its source directory again repairs
+        // it.
         if packed.was_staged && self.check(packed.id)?.is_empty() && self.is_usable(packed.id) {
             return Ok(packed);
         }
         self.state().unacknowledged.insert(packed.id);
         disk::write_atomically(&dir.join(MANIFEST), &frame)?;
         disk::write_atomically(&dir.join(HEADER), &codec::encode(&packed.signed))?;
-        // Not earlier: until the copy is complete, a change of the source would leave a release that nobody can fetch.
+        // Do not offer earlier: until the copy is complete, a change to the source would leave a
+        // release that nobody can fetch.
         if !packed.was_staged {
             let tree = Tree::new(packed.id, tree, Arc::clone(&packed.manifest));
             self.state().offered.insert(packed.id, Arc::new(tree));
@@ -357,8 +352,8 @@ impl Store {
     }
 }
 
-/// Returns the release of the same version that the mesh knows, which must have the same contents. A release
-/// that is only gone from this disk thus keeps its id.
+/// Returns the release of the same version that the mesh knows, and fails if its content differs. A
+/// release that is merely missing from this disk thus keeps its ID.
 pub(super) fn find_known_version<'a>(
     new: &Header,
     known: &'a [SignedHeader],
@@ -392,7 +387,7 @@ fn size_of_entry(entry: &ManifestEntry) -> u64 {
     if let EntryKind::File { size, .. } = entry.kind { size } else { 0 }
 }
 
-/// Copies a file into the new tree, and finds its chunks. Returns any other entry as it was found.
+/// Copies a file into the new tree and computes its chunks. Any other entry is returned unchanged.
 fn copy_entry(
     source: &Path,
     tree: &Path,

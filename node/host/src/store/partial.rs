@@ -1,4 +1,5 @@
-//! Release that is being received: its header, then the pieces of its manifest, then its chunks.
+//! Receives a release from the mesh: first its header, then the pieces of its manifest, then its
+//! chunks.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,32 +22,32 @@ use super::{Store, decode_header, disk, read_header, read_manifest};
 use baton_files::error::IoContext;
 use baton_files::error::StoreError;
 
-/// Part of an announced release that is already on this host.
+/// How much of an announced release is already on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BeginOutcome {
     /// The release is staged.
     Staged,
-    /// The release is not complete. These pieces of its manifest are here, some of them from older releases.
+    /// The release is incomplete. These pieces of its manifest are present, some of them from older
+    /// releases.
     Partial {
         /// Indexes into the header's list of pieces.
         pieces: Bitmap,
     },
 }
 
-/// Release whose manifest is here and whose tree is being filled.
+/// A release whose manifest is complete, and whose tree is ready to receive chunks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreparedRelease {
-    /// Manifest of the release.
     pub manifest: Arc<Manifest>,
     /// Verified chunks that are here, as indexes into the manifest's distinct chunks.
     pub present: Bitmap,
-    /// Bytes that an interrupted attempt has left, or that came in portions.
+    /// Bytes that were left by an interrupted attempt, or that arrived in portions.
     pub resumed_bytes: u64,
     /// Bytes that come from older releases.
     pub reused_bytes: u64,
 }
 
-/// Release that this process is filling.
+/// A release that this process is receiving.
 #[derive(Debug)]
 pub(super) struct PartialRelease {
     pub release: ReleaseId,
@@ -60,12 +61,12 @@ pub(super) struct PartialRelease {
     preparing: Mutex<()>,
 }
 
-/// Tree of a release that is being filled.
+/// The tree of a release that is being received.
 #[derive(Debug)]
 pub(super) struct PartialTree {
     pub tree: Tree,
     pub present: Mutex<Bitmap>,
-    /// For each entry, whether it is a link to a file of an earlier release.
+    /// For each entry, whether it is a hard link to a file of an earlier release.
     pub linked: Vec<bool>,
     pub resumed_bytes: u64,
     pub reused_bytes: u64,
@@ -114,7 +115,7 @@ pub(super) fn manifest_piece(header: &Header, index: u32) -> Option<(ChunkRef, u
     Some((*after.first()?, offset))
 }
 
-/// Checks that bytes received for a staged release are those that the release has there.
+/// Checks that bytes received for a staged release match the chunk that the release already has.
 fn verify_duplicate(
     release: ReleaseId,
     index: u32,
@@ -129,10 +130,11 @@ fn verify_duplicate(
 }
 
 impl Store {
-    /// Begins or continues a release of which only the header is known, or the repair of a damaged one.
+    /// Starts or resumes receiving a release of which only the header is known, or starts the
+    /// repair of a damaged one.
     ///
     /// # Errors
-    /// The header is refused, or the disk fails.
+    /// The header is rejected, or the disk fails.
     pub fn begin(&self, signed: &SignedHeader) -> Result<BeginOutcome, StoreError> {
         let release = signed.id();
         if self.is_usable(release) {
@@ -153,8 +155,9 @@ impl Store {
         self.add_partial(PartialRelease { release, dir, header, pieces, tree: filled, preparing })
     }
 
-    /// Adds a release that is to be filled, unless it was packed here since [`Self::begin`] has looked for it. Nobody could fetch a
-    /// complete release from here if there was an empty one beside it.
+    /// Registers a partial release, unless the release was packed here after [`Self::begin`]
+    /// checked for it. An empty partial release would hide the complete one, and nobody could fetch
+    /// it from this host.
     fn add_partial(&self, partial: PartialRelease) -> Result<BeginOutcome, StoreError> {
         let mut state = self.state();
         if state.is_usable(partial.release) {
@@ -167,10 +170,11 @@ impl Store {
         Ok(BeginOutcome::Partial { pieces })
     }
 
-    /// Writes a piece of the manifest. Returns true if it is complete then. For a staged release only compares.
+    /// Writes a piece of the manifest, and returns whether the manifest is complete. For a staged
+    /// release, this only verifies the bytes.
     ///
     /// # Errors
-    /// The bytes do not match the piece, and nothing is written. Or the disk fails.
+    /// The bytes do not match the piece (nothing is written), or the disk fails.
     pub fn write_manifest_piece(
         &self,
         release: ReleaseId,
@@ -187,7 +191,8 @@ impl Store {
         if !piece.matches(bytes) {
             return Err(StoreError::ChunkHashMismatch { release, index });
         }
-        // Under the lock, so that no late piece creates the file again after the manifest is assembled.
+        // Under the lock, so that no late piece creates the file again after the manifest is
+        // assembled.
         let mut pieces = lock_ignoring_poison(&partial.pieces);
         if !pieces.contains(index) {
             let part = partial.manifest_part_path();
@@ -197,16 +202,16 @@ impl Store {
         Ok(pieces.is_full())
     }
 
-    /// Creates the tree of a release whose manifest is complete. Hashes what an interrupted attempt has left,
-    /// and copies chunks that older releases have. The first call reads and writes much. A second call only
-    /// returns what is here.
+    /// Creates the tree of a release whose manifest is complete. Hashes what an interrupted attempt
+    /// has left, and copies chunks from older releases. The first call does a lot of I/O. Later
+    /// calls only return the current state.
     ///
     /// # Errors
-    /// The manifest is not complete, or there is no room. If the manifest is refused, the release can only be
-    /// removed.
+    /// The manifest is incomplete, or the disk is full. If the manifest is rejected, the release
+    /// can only be removed.
     pub fn prepare(&self, release: ReleaseId) -> Result<PreparedRelease, StoreError> {
         let Ok(partial) = self.partial(release) else {
-            // The release may have been read from a file meanwhile.
+            // The release may have been imported from a file in the meantime.
             let tree = self.staged_tree(release)?;
             let (manifest, present) =
                 (Arc::clone(&tree.manifest), Bitmap::full(tree.chunk_count()));
@@ -223,11 +228,11 @@ impl Store {
         Ok(partial.tree.get_or_init(|| new).prepared())
     }
 
-    /// Writes a chunk to every place where it belongs. Returns true if the release is complete then. For a
-    /// staged release only compares.
+    /// Writes a chunk to all of its locations, and returns whether the release is complete. For a
+    /// staged release, this only verifies the bytes.
     ///
     /// # Errors
-    /// The bytes do not match the chunk, and nothing is written. Or the disk fails.
+    /// The bytes do not match the chunk (nothing is written), or the disk fails.
     pub fn write_chunk(
         &self,
         release: ReleaseId,
@@ -262,7 +267,8 @@ impl Store {
         Ok(present.is_full())
     }
 
-    /// Discards a release after a lost write. Hashing would not find the gap, because the kernel still has the bytes in memory.
+    /// Discards a release after a lost write. Hashing would not find the gap, because the kernel
+    /// still has the bytes in memory.
     fn discard_if_lost(&self, partial: &PartialRelease, error: &StoreError) {
         if matches!(error, StoreError::LostWrite { .. }) {
             self.state().partial.remove(&partial.release);
@@ -296,7 +302,8 @@ impl Store {
         Ok(manifest)
     }
 
-    /// Returns the pieces of a manifest that an earlier attempt or an older release has.
+    /// Collects the manifest pieces that are left from an earlier attempt or shared with an older
+    /// release, and returns their indexes.
     fn collect_local_pieces(
         &self,
         release: ReleaseId,
@@ -330,7 +337,8 @@ impl Store {
         Ok(pieces)
     }
 
-    /// Returns the manifest pieces that the release has here, if it is being repaired, or shares with the newest one of its service.
+    /// Returns the reusable manifest pieces: from the release itself if it is being repaired, and
+    /// otherwise from the newest release of its service.
     fn reusable_pieces(&self, release: ReleaseId, header: &Header) -> BTreeMap<ChunkHash, Vec<u8>> {
         let list = self.list();
         let of_service = list.iter().filter(|staged| staged.service == header.service);

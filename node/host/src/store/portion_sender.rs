@@ -1,4 +1,6 @@
-//! Portions that leave while a directory is packed.
+//! Sends portions to the mesh while a directory is still being packed. A portion is a signed run of
+//! new chunks from a large file, which other servers can fetch before the release's manifest
+//! exists.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,34 +16,37 @@ use baton_release::portion::{self, Portion, QUOTA_BYTES, SignedPortion};
 use super::Store;
 use super::partial::lock_ignoring_poison;
 
-/// Size from which a file has portions. For smaller ones, the signatures and messages would cost more than they save.
+/// Only files of at least this size are sent as portions. For smaller ones, the signatures and
+/// messages would cost more than they save.
 pub(super) const LARGE_FILE_BYTES: u64 = 1024 * 1024;
 
-/// Bytes in such files from which a release has portions. Fewer are read in a fraction of a second.
+/// Portions are used only if the large files add up to this size. Less is read in a fraction of a
+/// second anyway.
 pub(super) const PORTIONS_TOTAL_BYTES_MIN: u64 =
     if cfg!(test) { LARGE_FILE_BYTES } else { 96 * 1024 * 1024 };
 
-/// Way of portions to the mesh.
+/// Where portions are sent, and who signs them.
 #[derive(Clone, Copy)]
 pub struct PortionSink<'a> {
     /// This node.
     pub seed: NodeId,
     /// Key that will sign the release.
     pub signer: &'a Signer,
-    /// Takes a portion that the store serves.
+    /// Called with each portion, once the store can serve it.
     pub send: &'a (dyn Fn(SignedPortion, Portion) + Sync),
 }
 
-/// Maker of the portions of one release.
+/// Builds and sends the portions of one release.
 pub(super) struct PortionSender<'a> {
     store: &'a Store,
     sink: PortionSink<'a>,
     service: &'a ServiceName,
     base: Option<ReleaseId>,
-    /// Chunks of that release, and those that were seen since.
+    /// The chunks of `base`, and all chunks seen since.
     known: Mutex<BTreeSet<ChunkHash>>,
     sent_bytes: AtomicU64,
-    /// Number of the first file. It differs from those of earlier attempts, which receivers may still have.
+    /// Number of the first file. It differs from the numbers of earlier attempts, whose files
+    /// receivers may still have.
     first_file: u64,
 }
 
@@ -56,7 +61,8 @@ impl<'a> PortionSender<'a> {
         Self { store, sink, service, base, known, sent_bytes: 0.into(), first_file }
     }
 
-    /// Offers the new ones among chunks that follow each other in the copy of an `entry`, which is at `path`.
+    /// Sends the new chunks among `cuts` as portions. `cuts` are consecutive chunks of the manifest
+    /// entry `entry`, whose copy is at `path`.
     pub fn offer(&self, entry: usize, path: &Path, cuts: &[(u64, ChunkRef)]) {
         let runs = portion::new_chunk_runs(&mut lock_ignoring_poison(&self.known), cuts);
         for run in runs {

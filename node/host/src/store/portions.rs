@@ -1,7 +1,9 @@
-//! Files of [portions](baton_release::portion), on the seed and on their receivers.
+//! Storage for [portions](baton_release::portion), on the seed and on the receivers. A portion is a
+//! run of chunks that is sent before its release's manifest exists.
 //!
-//! A receiver writes each chunk at its offset. When the manifest comes, the file moves into the release by one rename. Only the
-//! memory knows which chunks it has, so the next start deletes it.
+//! A receiver writes each chunk at its offset in a temporary file. When the manifest arrives, that
+//! file moves into the release with one rename. Which chunks the file has is tracked only in
+//! memory, so the next start deletes it.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,10 +20,9 @@ use super::writeback::Writeback;
 use super::{Store, disk};
 use baton_files::error::{IoContext, StoreError};
 
-/// Files with portions, all of which stay open.
+/// Limit on portion files, all of which stay open.
 const FILES_MAX: usize = 128;
 
-/// Portions in a store.
 #[derive(Debug, Default)]
 pub(super) struct Portions {
     index: Mutex<PortionIndex>,
@@ -35,22 +36,24 @@ struct PortionIndex {
     portions: BTreeMap<ReleaseId, (FileId, Vec<(u64, ChunkRef)>)>,
 }
 
-/// Service, seed, and the seed's number for a file.
+/// The service, the seed, and the number that the seed gave the file.
 type FileId = (ServiceName, NodeId, u64);
 
 #[derive(Debug)]
 struct PortionFile {
     file: Arc<File>,
     path: PathBuf,
-    /// Directory that was made for the file; `None` on the seed, whose release has it.
+    /// The directory that was created for the file. `None` on the seed, where the file is part of
+    /// the release.
     dir: Option<PathBuf>,
-    /// Start and end of each portion. They do not overlap, so no write changes a chunk that is here.
+    /// Start and end of each portion. They never overlap, so no write changes a chunk that is
+    /// already present.
     ranges: BTreeMap<u64, u64>,
     /// Verified chunks that were written, by their offsets.
     written: BTreeMap<u64, ChunkRef>,
 }
 
-/// Chunk of a portion, and its place.
+/// A chunk of a portion, and where it is stored.
 pub(super) struct PortionChunk {
     id: FileId,
     file: Arc<File>,
@@ -61,7 +64,8 @@ pub(super) struct PortionChunk {
 }
 
 impl PortionIndex {
-    /// Adds a portion, whose file `open` provides if it is new. Returns false if there is no place for it.
+    /// Adds a portion, and calls `open` if its file is new. Returns `false` if too many files are
+    /// open, or if the portion overlaps another.
     fn add(
         &mut self,
         id: ReleaseId,
@@ -92,7 +96,8 @@ impl PortionFile {
 }
 
 impl PortionChunk {
-    /// Reads the chunk. This process has hashed the same bytes a moment ago, and their receiver does so again.
+    /// Reads the chunk without verifying it. This process hashed the same bytes a moment ago, and
+    /// the receiver hashes them again.
     pub fn read(&self) -> Result<Vec<u8>, StoreError> {
         let bytes = disk::read_at(&self.file, &self.path, self.offset, self.chunk.len as usize)?;
         bytes
@@ -102,11 +107,8 @@ impl PortionChunk {
 }
 
 impl Store {
-    /// Makes a place for the chunks of a portion, which [`Self::write_chunk`] then takes under `id`. Returns false if the store has
-    /// none to spare.
-    ///
-    /// # Errors
-    /// The disk fails.
+    /// Reserves space for a portion, whose chunks [`Self::write_chunk`] then accepts under `id`.
+    /// Returns `false` if the store has no room for it.
     pub fn reserve_portion(&self, id: ReleaseId, portion: &Portion) -> Result<bool, StoreError> {
         let (free, mut all) = (self.free_bytes()?, lock_ignoring_poison(&self.portions.index));
         let reserved_bytes: u64 =
@@ -135,7 +137,7 @@ impl Store {
         lock_ignoring_poison(&self.portions.index).add(id, portion, open)
     }
 
-    /// Deletes the portions of a service, or those of all.
+    /// Deletes the portions of one service, or of all services.
     pub fn discard_portions(&self, service: Option<&ServiceName>) {
         let is_discarded = |id: &FileId| service.is_none_or(|it| *it == id.0);
         let mut all = lock_ignoring_poison(&self.portions.index);
@@ -152,7 +154,7 @@ impl Store {
         }
     }
 
-    /// Returns the place of a chunk, if `id` is that of a portion.
+    /// Returns the location of a chunk, if `id` identifies a portion.
     pub(super) fn find_portion_chunk(&self, id: ReleaseId, index: u32) -> Option<PortionChunk> {
         let all = lock_ignoring_poison(&self.portions.index);
         let (id, chunks) = all.portions.get(&id)?;
@@ -168,7 +170,8 @@ impl Store {
         })
     }
 
-    /// Writes verified bytes. After a failure, nobody knows which earlier writes are lost, so all portions go.
+    /// Writes verified bytes. After a failure it is unknown which earlier writes were lost, so all
+    /// portions are discarded.
     pub(super) fn write_portion_chunk(
         &self,
         location: PortionChunk,
@@ -187,8 +190,8 @@ impl Store {
         Ok(())
     }
 
-    /// Moves the received file that has the most of these chunks to `path`, if it has more than `present`. Returns the offsets of the
-    /// chunks that it has.
+    /// Picks the received file that contains the most of these chunks, and moves it to `path` if it
+    /// has more than `present`. Returns the offsets of the chunks that it contains.
     pub(super) fn take_portions(
         &self,
         service: &ServiceName,

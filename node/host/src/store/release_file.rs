@@ -4,8 +4,9 @@
 //! "baton release 1\n" | length of the signed header: u32, little-endian | signed header | manifest
 //!   | length of the list: u32 | list of the distinct chunks that follow | these chunks
 //! ```
-//! The header names the pieces of the manifest with their lengths, and the manifest those of the chunks. All hashes are
-//! checked when the file is read. An upload leaves out the chunks that the receiver has in older releases.
+//! The header names the pieces of the manifest with their lengths, and the manifest those of the
+//! chunks. All hashes are checked when the file is read. An upload leaves out the chunks that the
+//! receiver has in older releases.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Write as _};
@@ -34,7 +35,6 @@ use baton_files::error::IoContext;
 use baton_files::error::{SourceError, StoreError};
 use baton_files::runnable::check_service;
 
-/// First bytes of every release file.
 const MAGIC: &[u8; 16] = b"baton release 1\n";
 
 /// Release file that is being read.
@@ -43,15 +43,12 @@ pub struct ReleaseFile {
     path: PathBuf,
     reader: BufReader<File>,
     header: Header,
-    /// Header with its signature. The caller checks whether the mesh trusts it.
+    /// The header and its signature. The caller must check whether the mesh trusts it.
     pub signed: SignedHeader,
 }
 
 impl ReleaseFile {
-    /// Opens a file, and reads its header.
-    ///
-    /// # Errors
-    /// The file cannot be read, or is no release file.
+    /// Opens a release file, and reads its header.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         let no_release = || StoreError::source(path, SourceError::NoReleaseFile);
         let mut reader = BufReader::new(File::open(path).at("open", path)?);
@@ -77,7 +74,7 @@ impl ReleaseFile {
     }
 }
 
-/// Reads a part that is preceded by its length.
+/// Reads a length-prefixed part.
 fn read_length_prefixed(
     reader: &mut impl io::Read,
     path: &Path,
@@ -111,8 +108,9 @@ fn read_part(
     }
 }
 
-/// Writes the release whose `tree` is staged as a release file, with all its chunks or only these. Each is verified. This needs no
-/// open store, so another process can do it. `path` is for errors.
+/// Writes the release staged at `tree` as a release file, with all chunks or only those in
+/// `chunks`. Each chunk is verified. This needs no open store, so another process can do it. `path`
+/// is only used in errors.
 pub fn write_release(
     release: ReleaseId,
     tree: &Path,
@@ -137,18 +135,12 @@ pub fn write_release(
 }
 
 impl Store {
-    /// Writes a staged release to a file, with all its chunks.
-    ///
-    /// # Errors
-    /// The release is not staged, or the disk fails.
+    /// Writes a staged release to a file, with all of its chunks.
     pub fn export(&self, release: ReleaseId, path: &Path) -> Result<(), StoreError> {
         self.export_to(release, None, path)
     }
 
-    /// Writes a staged release to a file, with only these of its chunks.
-    ///
-    /// # Errors
-    /// The release is not staged, or the disk fails.
+    /// Writes a staged release to a file, with only the given chunks.
     pub fn export_chunks(
         &self,
         release: ReleaseId,
@@ -170,10 +162,8 @@ impl Store {
         file.flush().at("write", path)
     }
 
-    /// Returns the chunks of a release that no older release here has. The file may contain none.
-    ///
-    /// # Errors
-    /// The file is damaged.
+    /// Returns the chunks of the file's release that no older release on this host has. The file
+    /// itself need not contain any chunks.
     pub fn missing_chunks(&self, mut file: ReleaseFile) -> Result<Bitmap, StoreError> {
         let release = file.signed.id();
         let mut frame = Vec::new();
@@ -184,7 +174,8 @@ impl Store {
         let manifest = manifest.map_err(|cause| StoreError::Manifest { release, cause })?;
         let indexes = manifest.chunk_indexes();
         let mut missing = Bitmap::full(u32::try_from(indexes.len()).unwrap_or(u32::MAX));
-        // Only releases of the same service count. The sender may have no right to learn what others contain.
+        // Consider only releases of the same service: the sender may not be allowed to learn what
+        // other services contain.
         let older = self.list().into_iter().filter(|staged| staged.service == file.header.service);
         for old in older.filter_map(|staged| self.manifest(staged.id).ok()) {
             dedup::shared_chunks(&indexes, &old)
@@ -194,13 +185,15 @@ impl Store {
         Ok(missing)
     }
 
-    /// Stages the release in a file, whose signature the caller has checked. If one of the `known` releases has the same
-    /// version and contents, that one is staged instead. Returns its header, and whether it was staged already.
+    /// Stages the release in a file, whose signature the caller has checked. If a `known` release
+    /// has the same version and content, that release is staged instead. Returns the staged header,
+    /// and whether the release was already staged.
     ///
-    /// `has_unit`: a systemd unit may start the service, so that the release needs no command.
+    /// `has_unit` means that a systemd unit may start the service, so the release needs no command.
     ///
     /// # Errors
-    /// The file is damaged, another release has the same version, nothing could run the service, or the disk fails.
+    /// The file is damaged, another release has the same version, nothing could run the service, or
+    /// the disk fails.
     pub fn import(
         &self,
         mut file: ReleaseFile,
@@ -210,7 +203,7 @@ impl Store {
         let same = find_known_version(&file.header, known, &file.path)?;
         let signed = same.unwrap_or(&file.signed).clone();
         let release = signed.id();
-        // Otherwise a `retain` could remove it half-way.
+        // Otherwise a concurrent `retain` could remove the release halfway through.
         self.state().unacknowledged.insert(release);
         let was_staged = self.fill_from(&mut file, &signed, has_unit);
         if was_staged.is_err() {
@@ -294,7 +287,7 @@ mod tests {
         assert_eq!(listing(&store.tree(id).unwrap()), listing(source.path()));
     }
 
-    /// A CI system that repeats a job signs the same files once more.
+    /// A CI system that repeats a job signs the same files again.
     #[test]
     fn importing_an_identical_version_stages_the_known_release() {
         let (dir, data) = (temp(), temp());

@@ -1,5 +1,5 @@
-//! Removal of releases. A directory is renamed into the trash before it is emptied, so that half a release is
-//! never taken for a complete one.
+//! Removes releases. A directory is first renamed into the trash and then emptied, so that a
+//! half-deleted release is never mistaken for a complete one.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,22 +15,21 @@ use baton_files::error::StoreError;
 use baton_files::walk::sorted_entries;
 
 impl Store {
-    /// Removes the releases that are not in `keep`, complete or not, and returns them. This includes what an
-    /// earlier run had begun to fetch. A release that a group's link points at is kept in any case. A release
-    /// that was packed here is kept until it has been in `keep` once, because the caller may not have heard of
-    /// it yet.
+    /// Removes all releases that are not in `keep`, and returns them. This includes incomplete
+    /// releases, also from an earlier run.
+    ///
+    /// A release that a group's symlink points to is always kept. A release that was packed here is
+    /// kept until it has appeared in `keep` once, because the caller may not know about it yet.
     ///
     /// # Errors
-    /// A directory cannot be moved or removed. Those before it are gone.
+    /// A directory cannot be moved or removed. The releases before it have been removed.
     pub fn retain(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
         let removed = self.retire(keep);
         self.purge().and(removed)
     }
 
-    /// Like [`Self::retain`], but the files of complete releases take their room until [`Self::purge`].
-    ///
-    /// # Errors
-    /// A directory cannot be moved or removed.
+    /// Like [`Self::retain`], but the files of complete releases stay in the trash until
+    /// [`Self::purge`].
     pub fn retire(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
         let pinned = self.pinned()?;
         let mut removed = self.removable(keep, &pinned);
@@ -60,10 +59,8 @@ impl Store {
         Ok(())
     }
 
-    /// Removes a release that was packed here, and that nobody has signed. Its version is free again.
-    ///
-    /// # Errors
-    /// Its directory cannot be moved or removed.
+    /// Removes a release that was packed here but never signed, which frees its version. Does
+    /// nothing if the release is signed.
     pub fn remove_unsigned(&self, release: ReleaseId) -> Result<(), StoreError> {
         if !self.header(release)?.signatures.is_empty() {
             return Ok(());
@@ -73,7 +70,7 @@ impl Store {
         self.purge()
     }
 
-    /// Deletes the files of retired releases, and waits for any other thread that does.
+    /// Deletes the files of retired releases. Waits if another thread is already doing so.
     ///
     /// # Errors
     /// A directory cannot be removed. The next start tries again.
@@ -83,15 +80,13 @@ impl Store {
     }
 
     fn delete(&self, dir: &Path) -> Result<(), StoreError> {
-        // Whatever this leaves goes with the directories, and only loses its hash.
+        // Errors are harmless: any remaining file is removed with its directory, and only loses its
+        // cached hash.
         let _ = disk::remove_files(dir, &self.hashes);
         disk::remove_tree(dir)
     }
 
-    /// Does some work. If the disk is full, does it once more when the files of retired releases are gone.
-    ///
-    /// # Errors
-    /// Those of the work, and of [`Self::purge`].
+    /// Runs `work`. If the disk is full, purges the retired releases and runs it once more.
     pub fn retry_after_purge<T>(
         &self,
         work: impl Fn() -> Result<T, StoreError>,
@@ -102,12 +97,12 @@ impl Store {
         })
     }
 
-    /// Lets the next [`Self::retain`] remove a release that was packed here, and then refused.
+    /// Lets the next [`Self::retain`] remove a release that was packed here and then rejected.
     pub fn forget_packed(&self, release: ReleaseId) {
         self.state().unacknowledged.remove(&release);
     }
 
-    /// Returns the staged releases that nothing keeps.
+    /// Returns the staged releases that can be removed.
     fn removable(
         &self,
         keep: &BTreeSet<ReleaseId>,
@@ -146,7 +141,8 @@ impl Store {
         Ok(trash)
     }
 
-    /// Removes what an earlier run has left in the trash, and the releases that it was packing or repairing.
+    /// Removes what an earlier run has left in the trash, and the unfinished copies of the releases
+    /// that it was packing or repairing.
     pub(super) fn empty_trash(&self) -> Result<(), StoreError> {
         for path in sorted_entries(&self.layout.trash())? {
             disk::remove_tree(&path)?;
@@ -161,6 +157,7 @@ impl Store {
         Ok(())
     }
 
+    /// Returns the releases that a `current` symlink points to.
     fn pinned(&self) -> Result<BTreeSet<ReleaseId>, StoreError> {
         let links = sorted_entries(&self.layout.currents())?;
         let target = |link: &Path| Layout::release_of_link(&fs::read_link(link).ok()?);

@@ -1,8 +1,9 @@
-//! Search for parts of a new tree that are already on the disk, from an interrupted attempt or in other
-//! releases.
+//! Fills a new tree with the chunks that are already on disk, from an interrupted attempt or from
+//! other releases.
 //!
-//! There is no record of what was written. After a power cut it could only be trusted with a sync per chunk.
-//! The files themselves are hashed instead, at gigabytes per second.
+//! The store keeps no record of which chunks it has written. Such a record could be trusted after a
+//! power cut only with a sync per chunk. The files themselves are hashed instead, at gigabytes per
+//! second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -26,19 +27,21 @@ use baton_files::error::StoreError;
 use baton_files::error::{IoContext, path_in_tree};
 use baton_files::parallel;
 
-/// Size from which a manifest is not read for the chunks of its release if fewer bytes than that are missing.
+/// Another release's manifest is not read for reusable chunks if it is larger than this, and also
+/// larger than the missing data.
 const LARGE_MANIFEST_BYTES: u64 = 1024 * 1024;
 
-/// Content of a file before any chunk is copied into it.
+/// What a file already contains, before any chunk is copied into it.
 #[derive(Default)]
 struct ExistingContent {
-    /// Offsets of the chunks that are right.
+    /// Offsets of the chunks that are already correct.
     valid_offsets: Vec<u64>,
-    /// Whether an interrupted attempt or portions have left these chunks. Otherwise they are shared with the previous release.
+    /// Whether these chunks come from an interrupted attempt or from portions. Otherwise they are
+    /// shared with the previous release.
     is_resumed: bool,
-    /// Whether the file is that of the previous release.
+    /// Whether the file is a hard link to the previous release's file.
     is_linked: bool,
-    /// Bytes that the file will still take on the disk.
+    /// Disk space that the file still needs.
     needed_bytes: u64,
 }
 
@@ -85,7 +88,7 @@ impl Store {
         Ok(PartialTree { tree, linked, present: Mutex::new(present), resumed_bytes, reused_bytes })
     }
 
-    /// Puts a file of portions in the place of one that has fewer chunks.
+    /// Replaces the file with a received portion file, if that has more of its chunks.
     fn with_portions(
         &self,
         existing: ExistingContent,
@@ -101,7 +104,7 @@ impl Store {
         else {
             return Ok(existing);
         };
-        // An earlier attempt may have opened the file that was here.
+        // An earlier attempt may still have the replaced file open.
         self.files.close(tree.release);
         let needed = size.saturating_sub(path.metadata().at("look at", &path)?.blocks() * 512);
         Ok(ExistingContent {
@@ -112,7 +115,8 @@ impl Store {
         })
     }
 
-    /// Copies each chunk that has a `good` place to its other places. Returns these chunks, each with that place.
+    /// Copies each chunk from a location in `good` to its other locations. Returns the index and
+    /// the source location of each such chunk.
     fn copy_within(
         &self,
         tree: &Tree,
@@ -136,7 +140,8 @@ impl Store {
         Ok(copied.into_iter().flatten().collect())
     }
 
-    /// Copies the missing chunks that other staged releases have. What is unreadable or damaged there comes from the mesh.
+    /// Copies missing chunks from other staged releases. Chunks that are unreadable or damaged
+    /// there are left to be fetched from the mesh.
     fn copy_from_others(
         &self,
         tree: &Tree,
@@ -151,7 +156,7 @@ impl Store {
         let missing = Vec::from_iter(chunks.filter(|(index, _)| !present.contains(*index)));
         let indexes = missing.iter().map(|(index, it)| (it.hash, *index)).collect_map();
         let missing_bytes: u64 = missing.iter().map(|(_, it)| u64::from(it.len)).sum();
-        // A repair may have no other source.
+        // A repair reads even large manifests, because it may have no other source.
         let is_repair = self.is_staged(tree.release);
         others.sort_by_key(|other| other.service == *service);
         for other in others.iter().rev() {
@@ -161,7 +166,7 @@ impl Store {
             let Ok(dir) = self.release_dir(other.id) else { continue };
             let length = dir.join(MANIFEST).metadata().map_or(0, |it| it.len());
             let loaded = self.state().cached_tree(other.id);
-            // The manifest stays out of the memory, where it would take the place of one that a service needs.
+            // Do not cache this manifest, because it would evict one that a service needs.
             let other = match loaded {
                 Some(tree) => tree,
                 None if length > missing_bytes.max(LARGE_MANIFEST_BYTES) && !is_repair => continue,
@@ -187,7 +192,7 @@ impl Store {
         Ok(())
     }
 
-    /// Refuses a release for which there is no room, before hours are spent on fetching it.
+    /// Rejects a release that does not fit on the disk, before hours are spent fetching it.
     fn check_space(&self, needed: u64) -> Result<(), StoreError> {
         if needed > self.free_bytes()? {
             self.discard_portions(None);
@@ -199,10 +204,7 @@ impl Store {
         Err(StoreError::NoSpace { path: self.layout.root.clone(), needed, available })
     }
 
-    /// Returns the bytes that are free on the disk for this user.
-    ///
-    /// # Errors
-    /// The system call failed.
+    /// Returns the disk space that is available to this user.
     pub fn free_bytes(&self) -> Result<u64, StoreError> {
         let root = &self.layout.root;
         let disk = rustix::fs::statvfs(root).at("ask for the free space of", root)?;
@@ -210,7 +212,7 @@ impl Store {
     }
 }
 
-/// Creates the directories of a tree. A directory comes before its content.
+/// Creates the directories of a tree, parents first.
 pub(super) fn make_dirs(tree: &Path, entries: &[ManifestEntry]) -> Result<(), StoreError> {
     disk::ensure_private_dir(tree)?;
     let open = DirHandle::open(&tree.join(".")).at("open", tree)?;
@@ -223,7 +225,8 @@ pub(super) fn make_dirs(tree: &Path, entries: &[ManifestEntry]) -> Result<(), St
     })
 }
 
-/// Finds the chunks that an interrupted attempt has left in a file. Returns `None` if the file must be begun.
+/// Finds the chunks that an interrupted attempt has left in a file. Returns `None` if the file must
+/// be started from scratch.
 fn resume_file(tree: &Tree, entry: &ManifestEntry) -> Result<Option<ExistingContent>, StoreError> {
     let EntryKind::File { size, chunks, .. } = &entry.kind else { return Ok(None) };
     let path = path_in_tree(&tree.dir, &entry.path);
@@ -245,10 +248,11 @@ fn resume_file(tree: &Tree, entry: &ManifestEntry) -> Result<Option<ExistingCont
     }))
 }
 
-/// Begins a file with what it can share with the file of the same path in the previous release. Any other file is created with
-/// its first chunk.
+/// Starts a file by hard-linking or reflinking the file at the same path in the previous release.
+/// Any other file is created when its first chunk arrives.
 ///
-/// No other file is linked, although it may have the same content: its older time would tell browsers that they have it already.
+/// A file at a different path is never linked, even if it has the same content: its older mtime
+/// would tell browsers that they already have it.
 fn start_file(
     store: &Store,
     (tree, dir): (&DirHandle, &Path),

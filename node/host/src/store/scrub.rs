@@ -1,4 +1,5 @@
-//! Search for corruption that changes no time of a file, and that the check before a start misses.
+//! The scrub reads all staged files to find silent corruption. Such corruption changes no
+//! timestamp, so the check before a start misses it.
 
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,28 +14,29 @@ use crate::dir_handle::DirHandle;
 use crate::hash_cache::FileIntegrity;
 use crate::modified_files::{ExpectedContent, ModifiedFiles};
 
-/// Comparison of a file with its manifest. A release has the last value that any of its files has.
+/// Result of comparing a file with its manifest entry, ordered by severity. A release gets the
+/// highest result of its files.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum FileCondition {
     Intact,
     Corrupt,
-    /// The file differs, and a person or the service may have written it. A repair would take it
-    /// from a process that runs, so the release is left to a person, or to its next start.
+    /// The file differs, and an admin or the service may have written it. A repair would replace it
+    /// under a running process, so the release is left to an admin, or to its next start.
     Edited,
 }
 
 /// Result of one pass over the store.
 #[derive(Debug, Default)]
 pub struct ScrubResult {
-    /// Releases whose only differences are faults of the disk.
+    /// Releases whose only differences are disk corruption.
     pub corrupt: Vec<ReleaseId>,
-    /// Files of the other releases that differ.
+    /// The modified files of the other releases.
     pub modified: Vec<ModifiedFiles>,
 }
 
 impl Store {
-    /// Reads each file of the staged releases once. Tells `pace` the size of each read. No later
-    /// check trusts a file that differs.
+    /// Reads each file of the staged releases once, and calls `pace` with the size of each read. A
+    /// file that differs also fails all later checks.
     pub fn scrub(&self, pace: &mut dyn FnMut(u64)) -> ScrubResult {
         let (mut by_inode, mut result) = (HashMap::new(), ScrubResult::default());
         for release in self.list().into_iter().map(|staged| staged.id) {

@@ -1,4 +1,5 @@
-//! Sealing: sets links and modes, syncs everything, and then renames the directory once.
+//! Sealing turns a fully received release into a staged one: it creates the symlinks, sets the
+//! modes, syncs everything, and then renames the directory.
 
 use std::fs::File;
 use std::path::Path;
@@ -17,18 +18,21 @@ use baton_files::error::{IoContext, path_in_tree};
 use baton_files::parallel;
 use baton_files::walk::RELEASE_MODE_BITS;
 
-/// Number of files from which on the whole file system is synced at once. A sync of each file would wait for
-/// the journal as many times.
+/// With at least this many files, the whole file system is synced at once. Syncing each file would
+/// wait for the journal once per file.
 const SYNCFS_FILES_MIN: u64 = 512;
 
-/// Mode of a release's top directory, which everybody may list. What is below has the release's own modes.
+/// Mode of a release's top directory, which everyone may list. The entries below it have the modes
+/// from the release.
 const TOP_MODE: u32 = 0o755;
 
 impl Store {
-    /// Turns a release that has every chunk into a staged one, durably. Repairs a damaged one, and leaves a sound one alone.
+    /// Durably stages a release that has all of its chunks. A damaged release is repaired, and an
+    /// intact one is left alone.
     ///
     /// # Errors
-    /// Chunks are missing, or the disk fails. The release is then not staged, and sealing can be tried again.
+    /// Chunks are missing, or the disk fails. The release is then not staged, and sealing can be
+    /// retried.
     pub fn seal(&self, release: ReleaseId) -> Result<(), StoreError> {
         if self.is_usable(release) {
             return Ok(());
@@ -69,7 +73,7 @@ impl Store {
         let _moving =
             (!is_repair).then(|| self.moving.write().unwrap_or_else(PoisonError::into_inner));
         match is_repair {
-            // A repair takes files out of the copy, so the next attempt must find out anew what it has.
+            // A repair moves files out of the copy, so the next attempt must scan the copy again.
             true => self
                 .repair(dir, &to, manifest)
                 .inspect_err(|_| _ = self.state().partial.remove(&release))?,
@@ -84,7 +88,8 @@ impl Store {
         state.offered.remove(&release);
         state.damaged.remove(&release);
         state.staged.insert(release, StagedRelease::from_header(release, header.clone()));
-        // The node's loop asks for the manifest next, and reading a large one again would hold up its reports.
+        // The node's loop requests the manifest next, and rereading a large one would delay its
+        // reports.
         state
             .cache_tree(release, Arc::new(Tree::new(release, to.join(TREE), Arc::clone(manifest))));
         drop(state);
@@ -94,8 +99,9 @@ impl Store {
     }
 }
 
-/// Gives a tree that has all its bytes its links and modes, and syncs it. `has_mode` marks the files that have their modes
-/// already. Setting one again would change the ctime of a file that an earlier release shares.
+/// Creates the symlinks of a fully written tree, sets its modes, and syncs it. `has_mode` marks the
+/// files that already have their final mode. Setting it again would change the ctime of a file that
+/// is shared with an earlier release.
 pub(super) fn finalize_tree(
     tree: &Path,
     manifest: &Manifest,
@@ -123,7 +129,7 @@ pub(super) fn finalize_tree(
         }
     }
     parallel::map_items(&files, |(path, mode)| finalize_entry(path, *mode, !sync_all))?;
-    // Content comes before its directory, whose mode may then forbid access.
+    // Handle the content before its directory, whose final mode may forbid access.
     for (path, mode) in dirs.iter().rev() {
         finalize_entry(path, Some(*mode), !sync_all)?;
     }
@@ -134,7 +140,8 @@ pub(super) fn finalize_tree(
 }
 
 fn finalize_entry(path: &Path, mode: Option<u32>, sync: bool) -> Result<(), StoreError> {
-    // Opened first, because the new mode may forbid it. Not for writing: a linked program may be running.
+    // Open before setting the mode, which may forbid opening. Open read-only, because a hard-linked
+    // executable may be running.
     let file = sync.then(|| File::open(path).at("open", path)).transpose()?;
     mode.map_or(Ok(()), |mode| disk::set_mode(path, mode))?;
     file.map_or(Ok(()), |file| disk::sync(&file, path))

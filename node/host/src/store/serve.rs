@@ -1,4 +1,5 @@
-//! Chunks for the mesh. Every byte of a release is hashed before it is returned, so that a damaged disk harms no other node.
+//! Serves chunks and manifest pieces to the mesh. Every byte of a release is verified before it is
+//! returned, so that a damaged disk harms no other node.
 
 use std::fs::File;
 use std::sync::PoisonError;
@@ -14,10 +15,10 @@ use baton_files::error::IoContext;
 use baton_files::error::StoreError;
 
 impl Store {
-    /// Reads and verifies a chunk of a release that is staged or offered, or already has the chunk.
+    /// Reads and verifies a chunk of a release that is staged, offered, or partly received.
     ///
     /// # Errors
-    /// The chunk is not here, or its bytes have changed on the disk.
+    /// The chunk is not present, or its bytes have changed on disk.
     pub fn read_chunk(&self, release: ReleaseId, index: u32) -> Result<Vec<u8>, StoreError> {
         if let Some(location) = self.find_portion_chunk(release, index) {
             return location.read();
@@ -61,7 +62,7 @@ impl Store {
     }
 }
 
-/// Reads a chunk from the first place that still has it.
+/// Reads a chunk from the first location where it is intact.
 pub(super) fn read_intact_chunk(
     tree: &Tree,
     files: &FileCache,

@@ -1,6 +1,9 @@
-//! Stamps of the files from which a release was packed. The next release of the service need not read a file that still has its stamp.
+//! Records the stamps (identifying metadata, including the ctime) of the source files from which a
+//! release was packed. When the next release of the service is packed, a file with an unchanged
+//! stamp need not be read.
 //!
-//! The kernel sets the ctime of a file at each change, and no program can set it back. So the stamp also shows an edit by `cp -p`.
+//! The kernel updates a file's ctime on every change, and no process can set it back. A stamp
+//! therefore also reveals an edit by `cp -p`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,7 +27,8 @@ use baton_files::error::path_in_tree;
 use baton_files::stamp::{FileStamp, SETTLE_DURATION};
 use baton_files::walk::SourceListing;
 
-/// Stores the stamps of what was `found` in `source` from `began` on, in the directory of its release. Those that prove nothing stay out.
+/// Stores the stamps of the files in `source` in the release's directory. `began` is when the scan
+/// started. A stamp is omitted if it is too recent, or if its file system has no reliable ctime.
 pub(super) fn write(
     dir: &Path,
     (source, found): (&Path, &SourceListing),
@@ -44,7 +48,7 @@ pub(super) fn write(
     disk::write_atomically(&dir.join(STAMPS), &codec::encode(&Vec::from_iter(stamps)))
 }
 
-/// Newest release of a service, whose files the next one shares.
+/// The newest release of a service, whose unchanged files the next release shares.
 pub(super) struct Predecessor {
     tree: Arc<Tree>,
     pub files: DirHandle,
@@ -70,7 +74,8 @@ impl Store {
 }
 
 impl Predecessor {
-    /// Returns the entry, with its chunks, of a file that is the same as the one `found` in `source`.
+    /// Returns the predecessor's entry, with its chunks, if the file `found` in `source` is
+    /// identical to it.
     pub fn matching_entry(
         &self,
         source: &DirHandle,
@@ -83,7 +88,8 @@ impl Predecessor {
         let EntryKind::File { mode, size: size @ 1.., ref chunks } = entry.kind else {
             return None;
         };
-        // A new installation of the same dependencies has other stamps, and must take no further room.
+        // Reinstalled dependencies have new stamps but the same content, and must not take extra
+        // space.
         let has_content = || {
             source.open_file(&found.path).is_ok_and(|file| {
                 read_digest(&file, chunks, |_| {}).is_ok()

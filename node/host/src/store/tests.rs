@@ -1,3 +1,5 @@
+//! Tests of the store as a whole, and the helpers that its other tests share.
+
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
@@ -12,7 +14,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// Returns bytes without repetition that are the same in every run.
+/// Returns deterministic pseudo-random bytes.
 pub(super) fn noise(len: usize, seed: u64) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut next = || {
@@ -37,7 +39,7 @@ pub(super) fn write(dir: &Path, path: &str, bytes: &[u8], mode: u32) {
     fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
 }
 
-/// Creates a tree with one of everything.
+/// Creates a tree with every kind of entry.
 fn write_sample_tree(dir: &Path) {
     write(dir, "bin/web", &noise(900_000, 1), 0o755);
     write(dir, "bin/copy", &noise(900_000, 1), 0o640);
@@ -248,7 +250,8 @@ fn resume_after_a_crash_keeps_exactly_the_intact_chunks() {
     assert_eq!(listing(&to.tree(packed.id).unwrap()), listing(source.path()));
 }
 
-// The modes and links of the release are already set, and forbid access to what must be opened again.
+// The release's modes and symlinks are already in place, and forbid access to files that must be
+// opened again.
 #[test]
 fn interrupted_seal_can_be_repeated() {
     let (source, a, b) = (temp(), temp(), temp());
@@ -423,7 +426,7 @@ fn unwanted_partial_release_is_removed_and_can_be_restarted() {
     assert!(to.retain(&[packed.id].into()).unwrap().is_empty() && half.exists());
     assert_eq!(to.retain(&BTreeSet::new()).unwrap(), [packed.id]);
     assert!(!half.exists());
-    // Incomplete releases of earlier runs go as well.
+    // Incomplete releases from earlier runs are removed too.
     fetch_manifest(&from, &to, &packed.signed);
     drop(to);
     let to = Store::open(b.path()).unwrap();

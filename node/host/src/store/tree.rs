@@ -1,4 +1,5 @@
-//! Files of a release, and the places of each chunk in them.
+//! Reads and writes the chunks in a release's directory tree. One chunk can occur at several
+//! locations.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,7 +19,8 @@ use baton_files::error::StoreError;
 use baton_files::error::{IoContext, path_in_tree};
 use baton_files::walk::RELEASE_MODE_BITS;
 
-/// Ways in which a file was written: with its final mode, or with the private one.
+/// Flags for how a file was written: in one piece with its final mode, or chunk by chunk with the
+/// private mode.
 const WRITTEN_WHOLE: u8 = 1;
 const OPENED_TO_FILL: u8 = 2;
 
@@ -28,12 +30,12 @@ pub(super) struct Tree {
     /// Directory that holds the files.
     pub dir: PathBuf,
     pub manifest: Arc<Manifest>,
-    /// Places where each of the manifest's distinct chunks belongs. Found when they are first needed.
+    /// The locations of each of the manifest's distinct chunks. Computed on first use.
     locations: OnceLock<Vec<Vec<ChunkLocation>>>,
     pub writeback: Writeback,
-    /// The directory, from the first read or write on.
+    /// Handle to the directory, opened on the first read or write.
     handle: OnceLock<DirHandle>,
-    /// For each entry, the ways in which it was written.
+    /// For each entry, the flags for how it was written.
     write_flags: Vec<AtomicU8>,
 }
 
@@ -47,7 +49,7 @@ impl Tree {
     fn handle(&self) -> io::Result<&DirHandle> {
         match self.handle.get() {
             Some(open) => Ok(open),
-            // With the dot, the directory may be a link.
+            // The trailing dot lets the directory itself be a symlink.
             None => {
                 DirHandle::open(&self.dir.join(".")).map(|open| self.handle.get_or_init(|| open))
             }
@@ -61,7 +63,7 @@ impl Tree {
             .is_some_and(|flags| flags.load(Ordering::Relaxed) == WRITTEN_WHOLE)
     }
 
-    /// Returns the chunk of that number, and every place where it belongs.
+    /// Returns the chunk with this index, and all of its locations.
     pub fn chunk(&self, index: u32) -> Result<(ChunkRef, &[ChunkLocation]), StoreError> {
         let at = index as usize;
         let locations = self.locations.get_or_init(|| self.manifest.chunk_locations());
@@ -76,13 +78,12 @@ impl Tree {
         u32::try_from(self.manifest.unique_chunks().len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the path of an entry's file.
     pub fn path(&self, entry: usize) -> PathBuf {
         let entry = self.manifest.entries().get(entry);
         entry.map_or_else(|| self.dir.clone(), |entry| path_in_tree(&self.dir, &entry.path))
     }
 
-    /// Reads the bytes at a place; `None` if they do not match the chunk.
+    /// Reads a chunk at a location. Returns `None` if the bytes do not match its hash.
     pub fn read(
         &self,
         files: &FileCache,
@@ -100,7 +101,7 @@ impl Tree {
         Ok(bytes.filter(|bytes| chunk.matches(bytes)))
     }
 
-    /// Writes verified bytes to a place. Creates the file if it is not there.
+    /// Writes verified bytes to a location, creating the file if necessary.
     pub fn write(
         &self,
         files: &FileCache,
@@ -129,7 +130,7 @@ impl Tree {
         }
         mark(OPENED_TO_FILL);
         let (path, size) = (self.path(location.entry), self.size(location.entry));
-        // A hole would not give the file its length.
+        // Punching a hole would not extend the file to its length.
         let file = match size == bytes.len() as u64 && !disk::is_zero(bytes) {
             true => Arc::new(disk::open_to_fill(&path)?),
             false => files.get((self.release, OpenMode::Write, location.entry), || {

@@ -1,4 +1,4 @@
-//! Comparison of single files with their entries in a manifest.
+//! Verifies single files against their manifest entries.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,7 +18,7 @@ use super::{Store, acl, disk};
 use crate::dir_handle::DirHandle;
 
 impl Store {
-    /// Returns whether the object in `tree` can be read, and is what its entry describes.
+    /// Returns whether the entry in `tree` is readable and matches the manifest.
     pub(super) fn is_intact(
         &self,
         tree: &DirHandle,
@@ -58,14 +58,16 @@ impl Store {
             && (is_cached() || self.hashes.read(found.into(), read).is_ok())
     }
 
-    /// Links a file of an earlier release into the new tree at `directory`, if it equals `entry`.
+    /// Hard-links a file of an earlier release into the new tree at `directory`, if it matches
+    /// `entry`. Returns whether it did.
     pub(super) fn link_if_intact(
         &self,
         earlier: &DirHandle,
         (tree, directory): (&DirHandle, &Path),
         entry: &ManifestEntry,
     ) -> Result<bool, StoreError> {
-        // A restricted file is given to the user of its service, who could then change it in both releases.
+        // A restricted file is owned by the user of its service, who could then change it in both
+        // releases.
         if is_restricted(entry) {
             return Ok(false);
         }
@@ -75,7 +77,7 @@ impl Store {
         });
         let is_intact = found
             .is_ok_and(|found| self.is_intact_file(tree, entry, &found, CheckScope::Unverified));
-        // A write to this name would reach the earlier release.
+        // Remove the link, because a write to it would change the earlier release.
         if is_linked && !is_intact {
             disk::remove_file(&directory.join(&entry.path))?;
         }
@@ -83,7 +85,7 @@ impl Store {
     }
 }
 
-/// Returns one hash that stands for the content of a file with these chunks.
+/// Returns a single hash that identifies the content of a file with these chunks.
 pub fn digest(chunks: &[ChunkRef]) -> blake3::Hash {
     if let [only] = chunks {
         return only.hash.0.into();
@@ -93,7 +95,8 @@ pub fn digest(chunks: &[ChunkRef]) -> blake3::Hash {
     hasher.finalize()
 }
 
-/// Reads a file, and returns the digest of `chunks` if it has them. Gives each chunk to `take`.
+/// Verifies that a file consists of `chunks`, and returns their digest. Passes each chunk to
+/// `take`.
 pub fn read_digest(
     file: &File,
     chunks: &[ChunkRef],
@@ -111,7 +114,7 @@ pub fn read_digest(
     Ok(digest(chunks))
 }
 
-/// Returns the offsets at which a file has the right chunk.
+/// Returns the offsets at which a file already has the correct chunk.
 pub(super) fn valid_offsets(
     file: &File,
     path: &Path,
@@ -138,7 +141,7 @@ mod tests {
     use super::super::tests::{pack, temp, write};
     use super::*;
 
-    /// Store whose first release has the file `page`, which was checked.
+    /// A store whose first release has the file `page`, which has been checked once.
     struct Fixture {
         store: Store,
         first: ReleaseId,
@@ -172,14 +175,15 @@ mod tests {
                 .unwrap();
         }
 
-        /// Changes the content as a faulty disk would: the file has the state in which it was hashed.
+        /// Changes the content as a faulty disk would: the file's metadata still matches its cached
+        /// hash.
         fn corrupt(&self) {
             self.edit("rot");
             let found = self.page(self.first).metadata().unwrap();
             self.store.hashes.read((&found).into(), || Ok(blake3::hash(b"one"))).unwrap();
         }
 
-        /// Packs the same content anew, and links it for a unit.
+        /// Packs the same content as a second release, and creates its mountable tree.
         fn update(&self) -> ReleaseId {
             next_tick();
             write(self.source.path(), "page", b"one", 0o644);

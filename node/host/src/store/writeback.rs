@@ -1,7 +1,8 @@
-//! Limit on the bytes that are written but not on the disk yet.
+//! Limits the bytes that have been written but have not reached the disk yet.
 //!
-//! The kernel would accept gigabytes before it slows a writer down, and the services' own writes would queue behind them. So a writer waits
-//! for its older writes. A chunk counts against the swarm's flow control until it is written, so the requests then follow the disk.
+//! The kernel would buffer gigabytes before slowing a writer down, and the services' own writes
+//! would queue behind them. A writer therefore waits for its older writes. A chunk counts against
+//! the swarm's flow control until it is written, so the requests slow down to the disk's speed.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -12,7 +13,8 @@ use std::sync::{Arc, Mutex};
 use super::disk;
 use super::partial::lock_ignoring_poison;
 
-/// Bytes between two writes that are awaited. A disk works roughly in order, so the writes between them need no open file.
+/// Only one write per this many bytes is awaited. A disk works roughly in order, so the writes in
+/// between need not keep their files open.
 const STEP_BYTES: u64 = 8 * 1024 * 1024;
 
 /// Number of steps that the disk may be behind.
@@ -29,7 +31,7 @@ pub(super) struct Writeback(Mutex<Steps>);
 struct Steps {
     /// Last write of each complete step, the oldest first.
     ends: VecDeque<Write>,
-    /// Bytes of the present step.
+    /// Bytes written in the current step.
     bytes: u64,
 }
 
@@ -40,7 +42,8 @@ impl Writeback {
         due.map_or(Ok(()), |(file, range)| disk::await_writeback(&file, range))
     }
 
-    /// Closes the files of all writes. A program cannot be started while it is open for writing.
+    /// Closes the files of all recorded writes. An executable cannot be started while it is open
+    /// for writing.
     pub fn close(&self) {
         lock_ignoring_poison(&self.0).ends.clear();
     }

@@ -1,4 +1,4 @@
-//! Keys that sign releases and orders: new ones, and that of this server.
+//! Issues keys that sign releases and operator commands, and extends their rights.
 
 use std::str::FromStr;
 
@@ -34,7 +34,8 @@ pub async fn issue(
     Ok(signer)
 }
 
-/// Lets a key that signs releases deploy them to a further group. Returns whether it could not do so before.
+/// Allows a key that signs releases to deploy them to one more group. Returns `false` if it was
+/// allowed already.
 pub async fn grant_deploy(
     context: &ClientContext,
     key: KeyId,

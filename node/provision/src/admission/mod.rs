@@ -1,4 +1,4 @@
-//! Keys and tokens that a person makes with the key of the mesh.
+//! Signing keys and join tokens, which an admin issues with the mesh's root key.
 
 pub mod credential;
 pub mod token;

@@ -1,4 +1,4 @@
-//! Tokens with which other machines join.
+//! Issues the tokens with which other machines join the mesh.
 
 use std::time::Duration;
 
@@ -17,7 +17,6 @@ use baton_api::request::TokenRequest;
 use baton_api::wall_clock::unix_time;
 use baton_host::keys::{self, KeyFile, MeshFile};
 
-/// Conditions of a new token.
 #[derive(Clone, Debug)]
 pub struct JoinTokenOptions {
     /// How many machines may join with the token.
@@ -26,16 +25,18 @@ pub struct JoinTokenOptions {
     pub ttl: Duration,
     /// Admit only witnesses: voters that run no service.
     pub witness: bool,
-    /// Group whose service the machines may run. Without these and `balancers`, all groups are allowed.
+    /// Groups whose services the machines may run. If this and `balancers` are both empty, all
+    /// groups are allowed.
     pub groups: Vec<GroupName>,
-    /// Group whose load balancer the machines may read.
+    /// Groups whose load balancers the machines may read.
     pub balancers: Vec<GroupName>,
-    /// host:port at which joining machines reach a voter; by default, those that the voters give.
+    /// `host:port` at which joining machines reach a voter. If empty, the voters' advertised
+    /// addresses are used.
     pub addresses: Vec<NodeAddress>,
 }
 
 impl JoinTokenOptions {
-    /// Conditions of a token that admits one machine with these rights within the default time.
+    /// Options for a token that admits one machine with these rights, within an hour.
     pub fn for_one(role: MemberRole, rights: &ServerRights) -> Self {
         let names = |scope: &Scope<GroupName>| match scope {
             Scope::All => Vec::new(),
@@ -106,7 +107,8 @@ pub async fn issue(
     Ok(token)
 }
 
-/// Returns the voters that the running node knows, this node first. Joining machines believe only them.
+/// Returns the voters that the running node knows, this node first. Joining machines trust only
+/// these.
 async fn voters(context: &ClientContext) -> Result<MeshContacts, CommandError> {
     let client = &context.client;
     let query = async {

@@ -1,4 +1,5 @@
-//! Running container that is to be adopted.
+//! Adoption of a running container: derives its config and its first release from what the engine
+//! reports.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -25,10 +26,9 @@ use baton_source::{image, temporary_directory};
 const SCRATCH_DIRECTORIES: [&str; 7] =
     ["/dev", "/proc", "/run", "/sys", "/tmp", "/var/cache", "/var/tmp"];
 
-/// Files of the container that a warning names.
+/// Number of the container's files that a warning lists.
 const LISTED_FILES_MAX: usize = 5;
 
-/// Container that is to be adopted.
 pub(super) struct RunningContainer {
     pub(super) config: ContainerConfig,
     pub(super) port: u16,
@@ -42,11 +42,12 @@ pub(super) struct RunningContainer {
 }
 
 impl RunningContainer {
-    /// Asks the engine for everything that the request leaves open.
+    /// Queries the engine for everything that the request does not specify.
     pub(super) async fn inspect(request: &AdoptOptions, name: &str) -> Result<Self, CommandError> {
         let (engine, container) = image::inspect(request.engine, "container", name).await?;
         let image = image::inspect(Some(engine), "image", &field_text(&container, "/Image")).await;
-        // Docker's containerd store drops the image of a running container when another one gets its tag.
+        // Docker's containerd store drops the image of a running container when another one gets
+        // its tag.
         let (_, image) = image.map_err(|failed| CommandError {
             message: format!(
                 "{}\nThe image of {name} becomes release 0. If {engine} no longer has it, create the container again from a present image",
@@ -154,7 +155,7 @@ impl RunningContainer {
         )
     }
 
-    /// Returns a directory with the files of the first release.
+    /// Creates a temporary directory with the files of the first release.
     pub(super) async fn files(&self) -> Result<CheckoutDir, CommandError> {
         let files = temporary_directory()?;
         FileAccess::Public
@@ -211,7 +212,7 @@ impl RunningContainer {
         systemd.start(&unit.name).await.map_err(CommandError::error)
     }
 
-    /// Writes a file that only root can read.
+    /// Writes the variables to a file that only root can read.
     fn store_variables(&self) -> std::io::Result<()> {
         let mut file =
             access::temporary_file(self.env_file.parent().unwrap_or(Path::new("/")), ".baton-")?;

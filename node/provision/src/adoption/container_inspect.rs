@@ -1,4 +1,5 @@
-//! Settings of a container, from the output of `docker inspect` or `podman inspect`.
+//! Translates the output of `docker inspect` or `podman inspect` into baton's container settings,
+//! and lists the settings that cannot be carried over.
 
 use serde_json::Value;
 
@@ -6,7 +7,8 @@ use baton_base::collect::CollectTree as _;
 use baton_files::engine::ContainerEngine;
 use baton_host::config::{ContainerConfig, PORT_VARIABLE};
 
-/// Fields of `HostConfig` that become options, each with the values that engines set by themselves.
+/// Fields of `HostConfig` that become command-line options: the field, the option, and the engines'
+/// default values.
 const OPTIONS: [(&str, &str, &[&str]); 35] = [
     ("BlkioWeight", "blkio-weight", &[]),
     ("CapAdd", "cap-add", &[]),
@@ -45,7 +47,8 @@ const OPTIONS: [(&str, &str, &[&str]); 35] = [
     ("UsernsMode", "userns", &[]),
 ];
 
-/// Further fields of `HostConfig` that need no warning: they are carried over in another way, or engines fill them by themselves.
+/// Other fields of `HostConfig` that need no warning, because they are carried over in another way,
+/// or engines set them by default.
 const IGNORED_FIELDS: [&str; 24] = [
     "AutoRemove",
     "Binds",
@@ -73,7 +76,8 @@ const IGNORED_FIELDS: [&str; 24] = [
     "Annotations",
 ];
 
-/// Options that the next container will lack, by the fields that show them. A unit has no terminal and no input.
+/// Options that the next container will not have, each with the field that shows it. A unit has no
+/// terminal and no input.
 const DROPPED_FIELDS: [(&str, &str); 4] = [
     ("/Config/Tty", "--tty"),
     ("/Config/OpenStdin", "--interactive"),
@@ -81,7 +85,7 @@ const DROPPED_FIELDS: [(&str, &str); 4] = [
     ("/Config/MacAddress", "--mac-address"),
 ];
 
-/// Options that only podman's record of the command shows, and that the next container will lack.
+/// Options that the next container will not have, and that only podman's `CreateCommand` shows.
 const DROPPED_OPTIONS: [&str; 9] = [
     "--annotation",
     "--cgroupns",
@@ -97,7 +101,7 @@ const DROPPED_OPTIONS: [&str; 9] = [
 /// Length of the period for `--cpu-quota`, in microseconds, unless `--cpu-period` names one.
 const CPU_PERIOD: f64 = 100_000.0;
 
-/// Fields with settings that the next container could not have, and their names for people.
+/// Fields with settings that prevent an adoption, each with its name in messages.
 const UNSUPPORTED: [(&str, &str); 7] = [
     ("/Config/Labels/baton.release", "a unit that baton has written"),
     ("/HostConfig/Links", "--link"),
@@ -108,7 +112,7 @@ const UNSUPPORTED: [(&str, &str); 7] = [
     ("/Pod", "a pod"),
 ];
 
-/// Beginnings of the variables that podman sets by itself.
+/// Prefixes of the variables that podman sets by itself.
 const PODMAN_VARIABLES: [&str; 4] = [
     "container=",
     "HOSTNAME=",
@@ -116,14 +120,15 @@ const PODMAN_VARIABLES: [&str; 4] = [
     "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
 ];
 
-/// Descriptions of a container and of its image.
+/// The `inspect` output for a container and for its image.
 pub(super) struct InspectedContainer {
     pub(super) engine: ContainerEngine,
     pub(super) container: Value,
     pub(super) image: Value,
 }
 
-/// Returns the values of a field as texts. An empty or missing one has none, and a map has `key=value`.
+/// Returns the values of a field as strings. An empty or missing field has none, and a map yields
+/// `key=value`.
 pub(super) fn field_values(value: &Value, pointer: &str) -> Vec<String> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     match value.pointer(pointer) {
@@ -155,7 +160,8 @@ impl InspectedContainer {
         self.container.pointer(pointer).and_then(Value::as_object).into_iter().flatten()
     }
 
-    /// Returns the values that do not come from the image. The next image brings its own.
+    /// Returns the values of a field that do not come from the image. The next image brings its own
+    /// defaults.
     fn overrides(&self, pointer: &str) -> Vec<String> {
         let image_values = field_values(&self.image, pointer);
         field_values(&self.container, pointer)
@@ -166,7 +172,8 @@ impl InspectedContainer {
 
     /// Returns a setting that keeps the container from being adopted.
     pub(super) fn blocker(&self) -> Option<&'static str> {
-        // Engines name such a volume by 64 random digits, and --rm deletes it when the container stops.
+        // Engines name an anonymous volume with 64 random digits, and `--rm` deletes it when the
+        // container stops.
         let is_anonymous = |mount: &Value| field_text(mount, "/Name").len() == 64;
         let loses_volume =
             self.get("/HostConfig/AutoRemove").is_some() && self.items("/Mounts").any(is_anonymous);
@@ -199,7 +206,7 @@ impl InspectedContainer {
             .collect()
     }
 
-    /// Returns the entry point and the command, as far as they are not those of the image.
+    /// Returns the entrypoint and the command, where they differ from the image's.
     pub(super) fn command(&self) -> (Option<String>, Vec<String>) {
         let differs =
             |pointer| field_text(&self.container, pointer) != field_text(&self.image, pointer);
@@ -219,7 +226,7 @@ impl InspectedContainer {
         )
     }
 
-    /// Returns the published ports: the address and the port of the server, and the port inside.
+    /// Returns the published ports as `[host address, host port, container port]`.
     pub(super) fn published(&self) -> Vec<[String; 3]> {
         let all = self.entries("/HostConfig/PortBindings").flat_map(|(inside, bindings)| {
             let inside = inside.trim_end_matches("/tcp");
@@ -265,12 +272,13 @@ impl InspectedContainer {
         }
     }
 
-    /// Returns a field of `HostConfig`, if it is a limit.
+    /// Returns a numeric field of `HostConfig`, if it is positive and so sets a limit.
     fn number(&self, field: &str) -> Option<f64> {
         self.get(&format!("/HostConfig/{field}"))?.parse().ok().filter(|it: &f64| *it > 0.0)
     }
 
-    /// Returns the settings that the next container will lack. A field that baton does not know is named as the engine shows it.
+    /// Returns the settings that the next container will not have. A field that baton does not know
+    /// is listed under the engine's name for it.
     pub(super) fn dropped_settings(&self) -> Vec<String> {
         let has = |value: &Value, pointer: &str| !field_values(value, pointer).is_empty();
         let fields =
@@ -342,7 +350,7 @@ impl InspectedContainer {
         if !usual.is_empty() {
             add("memory-swap", field_values(&self.container, "/HostConfig/MemorySwap"), &[&usual]);
         }
-        // 0 turns swapping off under Docker, and is podman's word for no setting.
+        // For Docker, 0 turns swapping off. For podman, it means that nothing is set.
         let swappiness = self.container.pointer("/HostConfig/MemorySwappiness");
         if self.engine == ContainerEngine::Docker && swappiness.is_some_and(|it| *it == 0) {
             add("memory-swappiness", vec!["0".to_owned()], &[]);
@@ -382,7 +390,8 @@ impl InspectedContainer {
         short.chain(long.map(|it| field_text(it, "/Target"))).collect()
     }
 
-    /// Returns the signal that stops the container, unless it is the usual one or that of the image.
+    /// Returns the signal that stops the container, unless it is the usual one or that of the
+    /// image.
     pub(super) fn stop_signal(&self) -> Option<String> {
         self.overrides("/Config/StopSignal")
             .pop()

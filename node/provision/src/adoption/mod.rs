@@ -1,7 +1,10 @@
-//! Adoption: baton takes over a service that runs under systemd or in a container, without a restart. [`unadopt`] ends it.
+//! Adoption: baton takes over a service that already runs under systemd or in a container, without
+//! a restart. [`unadopt`] reverses it.
 //!
-//! * `service`: what the unit and its processes say about the service; `kept`: its files that belong to the server
-//! * `container`, `inspected`: the same from an engine; `subject`: either of the two
+//! - `service` inspects a systemd unit and its processes. `kept` finds the files that belong to the
+//!   server and not to a release.
+//! - `container` and `inspected` inspect a container.
+//! - `subject` is the common interface to both.
 
 mod container;
 mod container_inspect;
@@ -40,7 +43,6 @@ use target::AdoptionTarget;
 /// Version of the files that a service had before its adoption.
 const FIRST_VERSION: &str = "0";
 
-/// Interval at which the state of the node is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the node may take to join the group. With a quorum this needs a second.
@@ -49,10 +51,11 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the release of the group may take to arrive on this server.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-/// How long the service may take to count as a member of the group, which needs `min_healthy` and a few seconds.
+/// How long the service may take to count as a member of the group, which needs `min_healthy` and a
+/// few seconds.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Service that a person wants baton to take over.
+/// Options of `baton adopt`.
 #[derive(Clone, Debug)]
 pub struct AdoptOptions {
     /// Unit of the service, and then the units of workers that use the same files.
@@ -71,9 +74,10 @@ pub struct AdoptOptions {
     pub persist: Vec<String>,
     /// Port of the service; by default the port at which it listens.
     pub port: Option<u16>,
-    /// HTTP path that answers with status 200 while the service is ready; by default /ready, /health, /healthz or /.
+    /// HTTP path that answers with status 200 while the service is ready; by default /ready,
+    /// /health, /healthz or /.
     pub ready: Option<String>,
-    /// Header `Host` of the probe.
+    /// `Host` header of the readiness probe.
     pub host: Option<String>,
     /// If the files differ from the group's release, replace them by a restart under a permit.
     pub replace: bool,
@@ -90,7 +94,8 @@ impl AdoptOptions {
     }
 }
 
-/// File in the state of a group which says that `--replace` has not restarted the service yet.
+/// File in a group's state directory. It exists while `--replace` has not restarted the service
+/// yet.
 const REPLACE_MARKER: &str = "to-replace";
 
 /// Adoption on this server.
@@ -100,7 +105,7 @@ struct Adoption<'a> {
     subject: AdoptionTarget,
     settings: GroupConfig,
     config_file: &'a Path,
-    /// Config file before the adoption.
+    /// Text of the config file before the adoption.
     original_config: String,
     /// Directory for the state of the group's service on this node.
     state_dir: PathBuf,
@@ -123,7 +128,8 @@ pub async fn run(context: &ClientContext, request: &AdoptOptions) -> CommandResu
     adopt(context, request).await
 }
 
-/// Whether an earlier adoption of this service was completed. Refuses a group whose service baton runs already.
+/// Returns whether this service was adopted completely before. Rejects a group whose service baton
+/// runs already.
 fn is_adopted(request: &AdoptOptions) -> Result<bool, CommandError> {
     let (group, config) = (&request.group, load_config(&request.config)?);
     let Some(GroupConfig { unit, container, workers, together, .. }) = config.groups.get(group)
@@ -211,7 +217,8 @@ async fn adopt(context: &ClientContext, request: &AdoptOptions) -> CommandResult
         data_dir: config.data_dir,
     };
     let adopted = adoption.complete(version, request.replace).await;
-    // After a timeout or Ctrl-C, a restart may still be under way. The server must stay in the group until it is over.
+    // After a timeout or Ctrl-C, a restart may still be under way. The server must stay in the
+    // group until it is over.
     if adopted.as_ref().is_err_and(|failed| failed.exit != Exit::TimedOut) {
         adoption.undo().await?;
     }
@@ -236,7 +243,8 @@ impl Adoption<'_> {
         self.wait_until_joined().await?;
         let client = &self.context.client;
         let releases = client.releases().await?;
-        // After an earlier adoption there is another release 0. The new one is named after the time.
+        // An earlier adoption may have left a release 0. The new release is then named after the
+        // time.
         let is_taken = releases.iter().any(|release| release.version == FIRST_VERSION);
         let version =
             (!is_taken).then(|| FIRST_VERSION.parse()).transpose().map_err(CommandError::error)?;
@@ -346,7 +354,8 @@ impl Adoption<'_> {
         }
     }
 
-    /// Records which release the service's own files are. The daemon then knows what runs.
+    /// Records which release the service's existing files correspond to, so that the daemon knows
+    /// what runs.
     fn record(&self, release: ReleaseId) -> Result<(), CommandError> {
         AdoptionRecord { release, is_unadopting: false }
             .store(&self.state_dir)
@@ -383,7 +392,8 @@ async fn wait_until_counted(
     }
 }
 
-/// Ends an adoption whose files differ from the release.
+/// Completes an adoption whose files differ from the release, by restarting the service with the
+/// release.
 async fn replace_files(
     context: &ClientContext,
     group: &GroupName,
@@ -402,7 +412,8 @@ pub async fn restart_here(context: &ClientContext, group: &GroupName) -> Command
     wait(context, group, started.rollout, FETCH_TIMEOUT).await
 }
 
-/// Takes this server out of a group. The config must not name the group any more, or the node would join it again.
+/// Takes this server out of a group, and writes `config`. That text must not name the group, or the
+/// node would join it again.
 pub async fn leave(
     context: &ClientContext,
     group: &GroupName,
@@ -415,7 +426,7 @@ pub async fn leave(
     context.client.leave_group(&group, &request).await.map(drop)
 }
 
-/// Makes the daemon read its config file. The services go on.
+/// Restarts the daemon, so that it reads its config file. The services keep running.
 async fn restart_daemon(context: &ClientContext) -> Result<(), CommandError> {
     if !daemon::restart(context)? {
         let text = format!("this needs the daemon under systemd, with its data in {DATA_DIR}");
@@ -424,7 +435,6 @@ async fn restart_daemon(context: &ClientContext) -> Result<(), CommandError> {
     daemon::await_admission(context).await.map(drop)
 }
 
-/// Loads the config file of this node.
 pub fn load_config(file: &Path) -> Result<Config, CommandError> {
     Config::load(Some(file), |key| std::env::var(key).ok(), |_| None).map_err(CommandError::refused)
 }

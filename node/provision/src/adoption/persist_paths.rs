@@ -1,4 +1,5 @@
-//! Files in the directory of a running service that belong to the server and not to a release, as far as one can tell.
+//! Guesses which files in the directory of a running service belong to the server, such as uploads,
+//! and not to a release.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirEntry};
@@ -10,11 +11,16 @@ use std::time::SystemTime;
 use baton_base::collect::CollectTree as _;
 use ignore::WalkBuilder;
 
-/// Depth down to which links to shared files are looked for. Capistrano's deepest usual one is `tmp/cache/assets`.
+/// Depth down to which links to shared files are looked for. Capistrano's deepest usual one is
+/// `tmp/cache/assets`.
 const LINK_DEPTH_MAX: usize = 3;
 
-/// Returns the paths to propose for `persist`: those that git ignores, that the service has written since it `started`, that only its
-/// user owns, or that are links out of the directory.
+/// Returns the paths to propose for `persist`:
+///
+/// - `.git`, `.env*`, and paths that git ignores
+/// - paths that have changed since the service `started`
+/// - paths that the service's user owns, if another user owns the directory
+/// - links that lead out of the directory
 pub(super) fn propose(directory: &str, process: u32, started: SystemTime) -> Vec<String> {
     let user = fs::metadata(format!("/proc/{process}")).map(|process| process.uid()).ok();
     let owner = fs::metadata(directory).map(|owner| owner.uid()).ok();
@@ -41,14 +47,16 @@ pub(super) fn propose(directory: &str, process: u32, started: SystemTime) -> Vec
     kept
 }
 
-/// Returns the names of the WAR files in a directory, without their ending. Each is also the name of its unpacked copy.
+/// Returns the names of the WAR files in a directory, without the extension. Each is also the name
+/// of its unpacked copy.
 pub(super) fn web_archives(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let name = |entry: DirEntry| Some(entry.file_name().to_str()?.strip_suffix(".war")?.to_owned());
     entries.filter_map(name).collect_set().into_iter().collect()
 }
 
-/// Returns the links that lead out of a directory, such as those to Capistrano's `shared`. No release can hold them.
+/// Returns the links that lead out of a directory, such as those to Capistrano's `shared`. No
+/// release can hold them.
 fn links_out_of(directory: &Path) -> Vec<String> {
     let Ok(top) = directory.canonicalize() else { return Vec::new() };
     let walk =

@@ -1,4 +1,5 @@
-//! Facts about a running service, from its unit and its processes.
+//! Adoption of a systemd service: finds its directory, port and readiness probe from its unit and
+//! its processes.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -30,15 +31,14 @@ const SHARED_UNITS: [&str; 4] = ["fpm", "nginx", "apache2", "httpd"];
 /// State of a listening socket in `/proc/net/tcp`.
 const TCP_LISTEN: &str = "0A";
 
-/// Service that is to be adopted.
 pub(super) struct InspectedService {
     pub(super) unit: UnitConfig,
     pub(super) workers: Vec<String>,
     pub(super) together: Vec<String>,
-    /// Reason why only the service's own units can see its releases.
+    /// If set, only the service's own units can see its releases, for this reason.
     pub(super) private_reason: Option<String>,
     pub(super) port: u16,
-    /// Other program that has the port.
+    /// Another process that listens on the port.
     pub(super) port_owner: Option<String>,
     user: String,
     ready: ReadinessProbe,
@@ -48,7 +48,7 @@ pub(super) struct InspectedService {
 }
 
 impl InspectedService {
-    /// Asks systemd and the kernel for everything that the request leaves open.
+    /// Queries systemd and the kernel for everything that the request does not specify.
     pub(super) async fn inspect(request: &AdoptOptions) -> Result<Self, CommandError> {
         let (name, workers) =
             (request.name(), request.units.iter().skip(1).cloned().collect::<Vec<_>>());
@@ -63,7 +63,8 @@ impl InspectedService {
             [] => persist_paths::propose(&directory, process, settings.started),
             named => named.to_vec(),
         };
-        // systemd reads these files at the server's own path, before the unit has its release. A release may lack them.
+        // systemd reads these files at their path on the server, before the unit sees its release.
+        // A release may not contain them.
         for unit in request.units.iter().chain(&request.together) {
             for file in systemd.environment_files(unit).await.map_err(CommandError::error)? {
                 let Ok(below) = file.strip_prefix(&directory) else { continue };
@@ -145,7 +146,8 @@ impl InspectedService {
     }
 }
 
-/// Returns why the directory cannot show releases to other programs. Refuses units and files that belong to another group.
+/// Returns why other processes cannot see releases in the directory, if they cannot. Rejects units
+/// and files that belong to another group.
 fn private_reason(
     request: &AdoptOptions,
     unit: &UnitConfig,
@@ -156,7 +158,7 @@ fn private_reason(
         if *name == request.group {
             continue;
         }
-        // A unit has one drop-in file of baton, so the groups would take it from each other.
+        // A unit has only one drop-in file from baton, so two groups would overwrite each other's.
         let (theirs, mut ours) =
             (other.unit_names(), request.units.iter().chain(&request.together));
         if let Some(taken) = ours.find(|it| theirs.contains(it)) {
@@ -183,7 +185,8 @@ fn private_reason(
     Ok(reason.or(is_apart.then(|| "the directory is on another mount than its parent".to_owned())))
 }
 
-/// Says what to do instead of adopting a web server or PHP-FPM.
+/// If the unit looks like a web server or PHP-FPM, returns advice on what to do instead of adopting
+/// it.
 fn shared_unit_advice(unit: &str) -> Option<String> {
     SHARED_UNITS.iter().any(|it| unit.contains(it)).then(|| {
         format!(
@@ -193,7 +196,8 @@ fn shared_unit_advice(unit: &str) -> Option<String> {
     })
 }
 
-/// Returns the port at which the service gets its users. `listening_ports` are those at which it listens itself.
+/// Returns the port on which the service receives requests. `listening_ports` are the ports on
+/// which its own processes listen.
 fn choose_port(
     request: &AdoptOptions,
     listening_ports: &BTreeSet<u16>,
@@ -260,7 +264,7 @@ fn directory(request: &AdoptOptions, settings: &UnitSettings) -> Result<String, 
 
 /// Returns the ports at which the processes of a control group accept connections.
 pub(super) fn cgroup_ports(cgroup: &str) -> BTreeSet<u16> {
-    // With the first version of control groups, as on Red Hat 8 and Ubuntu 20.04, systemd has a hierarchy of its own.
+    // With cgroup v1, as on Red Hat 8 and Ubuntu 20.04, systemd has a hierarchy of its own.
     let read =
         |hierarchy| fs::read_to_string(format!("/sys/fs/cgroup{hierarchy}{cgroup}/cgroup.procs"));
     let processes = read("").or_else(|_| read("/systemd"));
@@ -311,21 +315,22 @@ pub(super) async fn find_probe(
     port: u16,
     archives: &[String],
 ) -> Result<ReadinessProbe, CommandError> {
-    // Tomcat's own first page says nothing about an application.
+    // Tomcat's default page says nothing about an application.
     let application = archives.first().filter(|_| !archives.iter().any(|it| it == "ROOT"));
     let path =
         request.ready.clone().or(application.map(|name| format!("/{}/", name.replace('#', "/"))));
     let path = path.as_deref();
     let paths = path.map_or_else(|| READY_PATHS.to_vec(), |path| vec![path]);
     let at = |path| ReadinessProbe::Http(format!("http://127.0.0.1:{port}{path}"));
-    // Only root on this server sees the answers.
+    // No secrets need masking, because only root on this server sees the responses.
     let secrets = SecretRedactor::default();
     let run_probe = async |candidate: &ReadinessProbe| {
         let mut ready = Readiness::with_probe(candidate.clone());
         ready.question.headers.extend(request.host.clone().map(|host| ("host".to_owned(), host)));
         probe(&ready, Path::new("/"), None, &secrets).await.map_err(|failure| failure.to_string())
     };
-    // A service that answers at every path has no path of its own for this, and its next version may refuse a guessed one.
+    // A service that responds at every path has no dedicated readiness path, and its next version
+    // may reject a guessed one.
     if path.is_none() && run_probe(&at(UNKNOWN_PATH)).await.is_ok() {
         return Ok(at("/"));
     }

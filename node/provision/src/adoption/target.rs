@@ -1,4 +1,4 @@
-//! Subject of an adoption: a service with its own unit, or a container.
+//! The thing that is adopted: a service with its own systemd unit, or a container.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,6 @@ use baton_service::systemd::drop_in;
 use baton_service::systemd::environment::ExportHandling;
 use baton_source::image;
 
-/// Service that is to be adopted.
 pub(super) enum AdoptionTarget {
     Unit(Box<InspectedService>),
     Container(Box<RunningContainer>),
@@ -40,7 +39,7 @@ impl AdoptionTarget {
         }
     }
 
-    /// Returns the text of the config file with this service.
+    /// Returns the config file `before` with this service added.
     pub(super) fn updated_config(&self, before: &str, group: &GroupName) -> Result<String, String> {
         let after = match self {
             Self::Unit(service) => {
@@ -66,7 +65,7 @@ impl AdoptionTarget {
         after.map_err(|error| error.to_string())
     }
 
-    /// Returns the `baton.toml` that the directory of the service lacks, with its path.
+    /// Returns the path and text of a `baton.toml` for the service, if its directory has none.
     pub(super) fn missing_definition(&self) -> Option<(PathBuf, String)> {
         let Self::Unit(service) = self else { return None };
         let path = service.unit.directory.join(SERVICE_FILE);

@@ -1,4 +1,7 @@
-//! End of an adoption: the service goes back to its own unit and its own directory. The directory of a release of files becomes a plain one.
+//! `baton unadopt`: returns an adopted service to its original unit and directory.
+//!
+//! While baton manages a directory, it links to *views*, which show the files of a release. Here it
+//! becomes a plain directory again. That also applies to a group whose releases are only files.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,10 +26,11 @@ use baton_service::systemd::{Systemd, drop_in, unit_file};
 use baton_service::unadopt_marker::UnadoptMarker;
 use baton_source::definition;
 
-/// Time for which the views outlive the link to them.
+/// How long the views are kept after the link to them is gone.
 const VIEW_REMOVAL_DELAY: Duration = Duration::from_secs(2);
 
-/// Ends the adoption on this server. With `last`, its service restarts although no other server of the group is left.
+/// Ends the adoption on this server. With `last`, the service restarts even if the group has no
+/// other server left.
 pub async fn run(
     context: &ClientContext,
     group: &GroupName,
@@ -128,7 +132,8 @@ async fn leave_group(
     leave(context, group, config_file, &text).await
 }
 
-/// Makes the directory of a release of files a plain one. Nothing restarts, so this needs no permit.
+/// Turns the directory of a files-only release into a plain directory. Nothing restarts, so this
+/// needs no permit.
 async fn give_directory_back(
     context: &ClientContext,
     (group, settings): (&GroupName, &GroupConfig),
@@ -161,7 +166,7 @@ async fn give_directory_back(
             "warning: these workers have stopped, and need units of your own now: {names}"
         ));
     }
-    // Requests that have begun in a view go on reading it.
+    // Requests that started in a view are still reading it.
     tokio::time::sleep(VIEW_REMOVAL_DELAY).await;
     directory.delete_views(&current.canonicalize().map_err(&failed)?).map_err(&failed)?;
     notes.take().iter().for_each(|note| context.console.print(note));
@@ -188,8 +193,8 @@ fn interrupted(unit: &UnitConfig, group: &GroupName) -> impl Fn(std::io::Error) 
     }
 }
 
-/// Checks whether another server of the group is there while this one restarts. baton does not know the servers that were
-/// given back.
+/// Checks that another server of the group serves while this one restarts, unless `last` allows
+/// downtime. baton does not know the servers that were unadopted earlier.
 async fn check_last(
     context: &ClientContext,
     group: &GroupName,
@@ -219,7 +224,8 @@ async fn allow_downtime(
     context.client.set_group(&group, &request).await.map(drop)
 }
 
-/// Puts the files of the present release into the service's own directory, and restarts the service there.
+/// Copies the files of the current release into the service's original directory, and restarts the
+/// service there.
 async fn give_back(
     context: &ClientContext,
     group: &GroupName,
@@ -251,7 +257,7 @@ async fn give_back(
     let own = AdoptionRecord { release, is_unadopting: true };
     own.store(state_dir).map_err(CommandError::error)?;
     let restarted = restart_here(context, group).await;
-    // After Ctrl-C, the restart goes on, and the repeated command follows it.
+    // After Ctrl-C, the restart continues, and a repeated command waits for it.
     if !matches!(restarted, Ok(Exit::Done) | Err(CommandError { exit: Exit::TimedOut, .. })) {
         AdoptionRecord { is_unadopting: false, ..own }
             .store(state_dir)
@@ -261,7 +267,8 @@ async fn give_back(
     restarted
 }
 
-/// Replaces the links to the views by the files of the release in `tree`. The files that these replace move to `replaced`.
+/// Replaces the links to the views with the files of the release in `tree`. Files that are
+/// overwritten move to `replaced`.
 fn dissolve_views(unit: &UnitConfig, tree: &Path, replaced: &Path) -> std::io::Result<Vec<String>> {
     // No view has a `baton.toml`, so the one in the directory has never moved.
     let (except, notes) =

@@ -1,8 +1,8 @@
-//! Command of a unit, in the words of `baton.toml`.
+//! Translates a unit's `ExecStart` into a `command` for `baton.toml`.
 
 use std::path::Path;
 
-/// Returns a text in which the port is a placeholder wherever it stands as a number of its own.
+/// Replaces the port with `${port}` wherever it stands as a number of its own.
 pub(super) fn with_placeholder(text: &str, port: &str) -> String {
     let (text, mut new, mut copied) = (text.replace("${", "$${"), String::new(), 0);
     for (at, _) in text.match_indices(port).filter(|_| !port.is_empty()) {
@@ -18,7 +18,8 @@ pub(super) fn with_placeholder(text: &str, port: &str) -> String {
     new + text.get(copied..).unwrap_or_default()
 }
 
-/// Returns the words for a value of `ExecStart`. baton fills in no variable, so a command with one gets a shell.
+/// Returns the arguments for a value of `ExecStart`. baton expands no variables, so a command with
+/// a variable runs in a shell.
 pub(super) fn from_exec_start(line: &str, port: &str) -> Result<Vec<String>, String> {
     let line = line.trim_start_matches('-');
     let is_literal = line.starts_with(':');
@@ -29,7 +30,7 @@ pub(super) fn from_exec_start(line: &str, port: &str) -> Result<Vec<String>, Str
     let args = shlex::split(&line.trim_start_matches(':').replace("%%", "%"))
         .filter(|args| !is_special && !args.is_empty());
     let mut args = args.ok_or("its ExecStart has a prefix, a backslash, a # or a specifier that baton cannot translate. Put the command into a script")?;
-    // By its bare name, a program can come from `[runtime]` later.
+    // With its bare name, the executable can later come from `[runtime]`.
     if let Some(program) = args.first_mut()
         && let Some(name) = program.strip_prefix("/usr/bin/")
         && ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin"]
@@ -45,7 +46,8 @@ pub(super) fn from_exec_start(line: &str, port: &str) -> Result<Vec<String>, Str
     Ok(args.iter().map(|word| with_placeholder(word, port)).collect())
 }
 
-/// systemd splits `$NAME` if that is a whole word, fills in `${NAME}` anywhere, and reads `$$` as one sign.
+/// Quotes an argument so that a shell expands it like systemd, which splits `$NAME` if that is a
+/// whole word, expands `${NAME}` anywhere, and reads `$$` as `$`.
 fn quote_for_shell(word: &str) -> String {
     let is_name = |name: &str| {
         !name.is_empty()

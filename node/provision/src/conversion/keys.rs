@@ -1,11 +1,11 @@
-//! Keys of `baton.toml` that take the place of the units.
+//! Generates the `baton.toml` keys that replace the adopted units.
 
 use baton_service::conversion::{Conversion, FormerUnit};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, value};
 
 use super::command::with_placeholder;
 
-/// Number of the signal that `baton.toml` need not name.
+/// The default stop signal, which `baton.toml` need not name.
 const SIGTERM: i32 = 15;
 
 /// Returns the text of the sections `[run]` and `[[worker]]`.
@@ -28,7 +28,8 @@ fn table(name: Option<&str>, unit: &FormerUnit) -> Table {
     keys.into_iter().filter_map(|(key, item)| Some((key, item?))).collect()
 }
 
-/// Returns a project's file with these `keys`, and with `${port}` in its probe; `None` if it has such keys already, or is no TOML.
+/// Returns a project's `baton.toml` with `keys` added, and with `${port}` in its probe. Returns
+/// `None` if it has such keys already, or is not valid TOML.
 pub fn add_to_file(text: &str, keys: &str, port: &str) -> Option<String> {
     let mut file: DocumentMut = text.parse().ok()?;
     if ["run", "worker", "container", "files"].iter().any(|key| file.contains_key(key)) {
@@ -50,7 +51,7 @@ pub fn add_to_file(text: &str, keys: &str, port: &str) -> Option<String> {
     Some(if text.contains("\r\n") { new.replace("\r\n", "\n").replace('\n', "\r\n") } else { new })
 }
 
-/// Returns whether these keys may have a password, which does not belong into a repository.
+/// Returns whether these keys may contain a password, which must not go into a repository.
 pub fn may_have_secret(keys: &str) -> bool {
     let keys = keys.to_ascii_lowercase();
     ["pass", "secret", "token", "key"].iter().any(|word| keys.contains(word))

@@ -1,6 +1,8 @@
-//! Conversion of this server from adopted units to those that baton writes, and the way back. The person's units stay on the disk.
+//! `baton group convert`: switches this server from adopted units to units that baton writes, or
+//! back. The admin's unit files stay on disk.
 //!
-//! The caller has drained the server. Each step can be repeated, and the change of `node.toml` decides which units the daemon starts.
+//! The caller has drained the server. Each step can be repeated, and the change of `node.toml`
+//! decides which units the daemon starts.
 
 mod command;
 pub mod keys;
@@ -32,14 +34,14 @@ const RETIRED_DROP_IN: &str = "baton-converted.conf";
 pub enum ConversionTarget {
     /// Units that baton writes.
     Written,
-    /// Units of the person.
+    /// The admin's original units.
     Adopted,
 }
 
-/// Conversion of one server, in words.
+/// Description of the conversion of one server, for the admin to confirm.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConversionProposal {
-    /// Changes; none if the server has its target.
+    /// The changes. There are none if the server has the target units already.
     pub shown: PlanSummary,
     /// Keys for `baton.toml`.
     pub keys: String,
@@ -47,7 +49,7 @@ pub struct ConversionProposal {
     pub port: String,
 }
 
-/// Service of one group on this server.
+/// Converts the service of one group on this server.
 pub struct ServiceConverter {
     group: GroupName,
     config: Config,
@@ -57,10 +59,10 @@ pub struct ServiceConverter {
 }
 
 impl ServiceConverter {
-    /// Looks at the service, and changes nothing.
+    /// Inspects the service, and changes nothing.
     ///
     /// # Errors
-    /// The service cannot get these units, for the returned reason.
+    /// The service cannot be converted to `target`. The message says why.
     pub async fn inspect(group: &GroupName, target: ConversionTarget) -> Result<Self, String> {
         let config = parse_config(&config_text()?)?;
         let settings = config
@@ -97,7 +99,8 @@ impl ServiceConverter {
         Ok(converter)
     }
 
-    /// Compares the release in service with the units. Its commands count only in those that baton writes.
+    /// Checks the running release against the units. The release's commands apply only in units
+    /// that baton writes.
     fn check_release(&mut self, target: ConversionTarget) -> Result<(), String> {
         let Some(spec) = current_spec(&self.config.data_dir, &self.group) else { return Ok(()) };
         if let Some(name) = spec.once.first().filter(|_| target == ConversionTarget::Adopted) {
@@ -123,7 +126,6 @@ impl ServiceConverter {
         Ok(())
     }
 
-    /// Returns what a person agrees to.
     pub fn proposal(&self, target: ConversionTarget) -> ConversionProposal {
         let Self { group, record, .. } = self;
         let units = Vec::from_iter(record.units().map(|former| former.unit.as_str())).join(", ");
@@ -193,10 +195,8 @@ impl ServiceConverter {
             .map_err(|error| error.to_string())
     }
 
-    /// Stops the service, and changes the files. The next daemon starts the service in its other units.
-    ///
-    /// # Errors
-    /// A file cannot be changed, or systemd refuses.
+    /// Stops the service, and changes the unit files and `node.toml`. After its restart, the daemon
+    /// starts the service in the `target` units.
     pub async fn switch(&self, target: ConversionTarget) -> Result<(), String> {
         let (Self { group, config, settings, record, .. }, _lock) = (self, lock::acquire()?);
         let file = record_path(group);

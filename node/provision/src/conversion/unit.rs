@@ -1,4 +1,5 @@
-//! Reads an adopted unit, and sorts its lines: those for `baton.toml`, those that stay on the server, and those that are lost.
+//! Reads an adopted unit, and sorts its lines: those for `baton.toml`, those that stay on the
+//! server, and those that are lost.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,7 +13,7 @@ use baton_service::systemd::{Systemd, drop_in};
 use super::command;
 use crate::provisioning::change::run_command;
 
-/// Keys whose purpose baton's own unit fulfils.
+/// Keys that baton's own unit replaces.
 const REPLACED_KEYS: [&str; 19] = [
     "Description",
     "Documentation",
@@ -35,10 +36,9 @@ const REPLACED_KEYS: [&str; 19] = [
     "PIDFile",
 ];
 
-/// Time to stop for a unit that has no limit.
+/// Stop timeout for a unit that has none.
 const STOP_SECONDS_MAX: u64 = 3600;
 
-/// Result of the reading.
 pub(super) struct ParsedUnit {
     pub(super) former: FormerUnit,
     pub(super) user: String,
@@ -52,7 +52,7 @@ pub(super) fn property(unit: &str, name: &str) -> Result<String, String> {
         .to_owned())
 }
 
-/// Reads a unit. `port` is empty for a worker, and `group_units` has all units of the group.
+/// Reads a unit. `port` is empty for a worker.
 pub(super) async fn read(
     unit: &UnitConfig,
     port: &str,
@@ -125,7 +125,7 @@ pub(super) async fn read(
     })
 }
 
-/// Refuses a unit whose service could not run in one of baton.
+/// Rejects a unit whose service could not run in one of baton's units.
 fn check_convertible(unit: &str, group_units: &[String]) -> Result<(), String> {
     let read_property = |name: &str| property(unit, name);
     if !["simple", "exec", "notify", "notify-reload", "idle"]
@@ -152,7 +152,8 @@ fn check_convertible(unit: &str, group_units: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the variables whose value is the port, or an address of this server with it. Each slot needs its own.
+/// Returns the variables whose value is the port, or an address of this server with it. Each slot
+/// needs its own.
 fn port_variables(settings: &[UnitDirective], port: &str) -> BTreeMap<String, String> {
     let values = |key: &'static str| {
         settings.iter().filter(move |line| line.key == key).map(|line| &line.value)

@@ -1,4 +1,5 @@
-//! Installation and updates of packages, on a server whose apt may be busy, without lists, or interrupted.
+//! Installs and upgrades packages with apt, which may be locked, have no package lists, or have
+//! been interrupted.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -13,7 +14,7 @@ use baton_files::access::FileAccess;
 use super::change::{path_error, run_command};
 use super::lock::{self, LOCK_TIMEOUT, print_progress};
 
-/// Output of the last run of apt or dpkg. A pipe would end them with the connection.
+/// Output of the last run of apt or dpkg. With a pipe, a lost connection would kill them.
 const LOG: &str = "/var/log/baton-apt.log";
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -23,10 +24,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const QUOTED_LINES: usize = 6;
 const LINE_BYTES_MAX: usize = 200;
 
-/// Words of apt and dpkg for a lock that another program has. apt can wait for that of dpkg, but not for that of its lists.
+/// Messages of apt and dpkg about a lock that another process holds. apt can wait for dpkg's lock,
+/// but not for the lock on its lists.
 const LOCK_MESSAGES: [&str; 2] = ["Could not get lock", "locked by another process"];
 
-/// Nobody could answer dpkg's question about a configuration file that a person has changed. The file stays.
+/// Nobody could answer dpkg's prompt about a config file that the admin has changed, so that file
+/// is kept.
 const APT: [&str; 5] = [
     "apt-get",
     "-qy",
@@ -35,10 +38,12 @@ const APT: [&str; 5] = [
     "-oDPkg::Options::=--force-confold",
 ];
 
-/// A new kernel comes as a new package, which a plain upgrade would hold back. No package is removed.
+/// A new kernel comes as a new package, which a plain upgrade would hold back. No package is
+/// removed.
 const UPGRADE: [&str; 2] = ["upgrade", "--with-new-pkgs"];
 
-/// Installs and configures packages. Each program inherits the `lock`, and so has it for as long as it lives.
+/// Installs and configures packages. Each child process inherits the `lock`, and so holds it until
+/// it exits.
 pub(super) fn install(packages: &BTreeSet<String>, lock: &File) -> Result<(), String> {
     let apt = |args: &[&str]| run_with_retry(&[&APT, args].concat(), lock);
     // One broken source of packages fails the update, and may not matter.
@@ -50,7 +55,8 @@ pub(super) fn install(packages: &BTreeSet<String>, lock: &File) -> Result<(), St
     let mut args = Vec::from_iter(
         ["install", "--no-remove"].into_iter().chain(packages.iter().map(String::as_str)),
     );
-    // The engines only recommend their client, their network and AppArmor, and images of providers turn recommendations off.
+    // The engines only recommend their client, their network and AppArmor, and hosting providers'
+    // images turn recommendations off.
     args.extend(
         (packages.contains("docker.io") || packages.contains("podman"))
             .then_some("--install-recommends"),
@@ -67,10 +73,8 @@ pub(super) fn install(packages: &BTreeSet<String>, lock: &File) -> Result<(), St
     }
 }
 
-/// Fetches the lists and the packages for [`upgrade`], while the server still serves. Returns a warning if some list is old. Blocks.
-///
-/// # Errors
-/// The server has no apt, or a package cannot be fetched.
+/// Downloads the lists and packages for [`upgrade`], while the server is still in service. Returns
+/// a warning if a list could not be updated. Blocks.
 pub fn download_upgrades() -> Result<Option<String>, String> {
     if run_command(&["apt-get", "--version"]).is_err() {
         return Err("--upgrade needs apt. On other systems, name the command: baton guard -- dnf -y upgrade".to_owned());
@@ -79,7 +83,8 @@ pub fn download_upgrades() -> Result<Option<String>, String> {
     let apt = |words: &[&str]| run_with_retry(&[&APT, words].concat(), &lock);
     // By default, apt counts a source that it cannot reach as a success.
     let updated = apt(&["update", "-oAPT::Update::Error-Mode=any"]);
-    // The repair of an interrupted installation may disturb the service, so it waits for the permit.
+    // The repair of an interrupted installation may disturb the service, so it waits for the
+    // permit.
     if !is_interrupted() {
         apt(&[&UPGRADE[..], &["--download-only"]].concat())?;
     }
@@ -124,7 +129,7 @@ pub(super) fn is_interrupted() -> bool {
         || !run_command(&["dpkg", "--audit"]).is_ok_and(|faults| faults.is_empty())
 }
 
-/// Repeats a program while another one has a lock that it needs.
+/// Runs a command, and retries it while another process holds a lock that it needs.
 fn run_with_retry(args: &[&str], lock: &File) -> Result<(), String> {
     let (started, mut last_reported) = (Instant::now(), None);
     while !run(args, lock).map_err(path_error(Path::new(args[0])))? {
@@ -156,7 +161,7 @@ fn run_with_retry(args: &[&str], lock: &File) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs a program, shows how far it is, and returns whether it has succeeded.
+/// Runs a command, prints its progress, and returns whether it succeeded.
 fn run(args: &[&str], lock: &File) -> std::io::Result<bool> {
     let log = FileAccess::Private.create_file(LOG)?;
     let mut command = Command::new(args[0]);

@@ -1,4 +1,4 @@
-//! Single change of a server, in words and in deed.
+//! A single step of a provisioning plan: how it is described to the admin, and how it is applied.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
@@ -23,13 +23,13 @@ use baton_host::processes;
 use baton_host::site::{self, SiteEdition, SiteKind};
 use baton_spec::site::SiteRules;
 
-/// Bytes of a program's errors that a message quotes.
+/// Bytes of a command's standard error that a message quotes.
 const QUOTED_BYTES_MAX: usize = 1000;
 
 /// Link to the site with which Debian's package of nginx takes port 80.
 pub(super) const DEFAULT_SITE: &str = "/etc/nginx/sites-enabled/default";
 
-/// Owner and mode of a file, by names, because numbers differ between servers.
+/// Owner and mode of a file. The owner is given by name, because ids differ between servers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FileOwnership {
     pub(super) user: String,
@@ -37,7 +37,7 @@ pub(super) struct FileOwnership {
     pub(super) mode: u32,
 }
 
-/// File that a server lacks.
+/// File to create on a server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct NewFile {
     pub(super) path: PathBuf,
@@ -53,21 +53,21 @@ pub(super) enum PlanStep {
     Run(Vec<String>),
     /// Start of a unit, now and at each boot.
     Start(&'static str),
-    /// Own lines of a person, with the words for the difference.
+    /// The user's config snippets, with a description of the difference.
     Snippets(SnippetsChange, String),
-    /// Table `[site]`, with the words for the difference.
+    /// The `[site]` table, with a description of the difference.
     Settings(super::site_settings::SiteSettingsChange, String),
     ReloadNginx,
     Directory(PathBuf, FileOwnership),
     File(NewFile),
-    /// File of baton's own, with the words for its effect.
+    /// A file that baton owns, with a description of its effect.
     Replace {
         path: PathBuf,
         text: String,
         access: FileAccess,
         description: String,
     },
-    /// File for nginx, which tests it before it is kept.
+    /// A site file for nginx. It is kept only if nginx accepts it.
     Site {
         path: PathBuf,
         text: String,
@@ -98,7 +98,8 @@ impl PlanStep {
         )
     }
 
-    /// Returns the rank in a plan. No site opens before a person's lines close their paths, and the daemon never has a group that cannot run.
+    /// Returns the step's position in a plan. No site opens before the user's snippets have closed
+    /// their paths, and the daemon never gets a group that cannot run.
     pub(super) fn phase(&self) -> u8 {
         match self {
             Self::DropDefaultSite | Self::Run(_) | Self::Directory(..) | Self::File(_) => 0,
@@ -168,7 +169,8 @@ impl PlanStep {
                 .and_then(|()| AtomicWriter::durable(*access).write(path, text.as_bytes()))
                 .map_err(path_error(path)),
             Self::Site { path, text, site: (group, kind) } => {
-                // Once a site names them, the daemon has put the rules of the release there.
+                // Once a site includes these files, they hold the release's rules, which the daemon
+                // has written.
                 let is_kept = SiteEdition::detect(group) == SiteEdition::Second;
                 let (custom, rules) = (
                     &CustomDirectives::read(&site::snippets_directory(group)),
@@ -213,7 +215,7 @@ impl PlanStep {
     }
 }
 
-/// Returns the lines of a file as they follow the words of a change.
+/// Indents the text of a file, to follow the description of a change.
 pub(super) fn indented(text: &str) -> String {
     text.trim().lines().map(|it| format!("\n    {it}")).collect()
 }
@@ -236,7 +238,8 @@ impl FileOwnership {
         }
     }
 
-    /// Returns the rights that keep out by themselves whom a parent directory with these rights keeps out.
+    /// Returns permissions that, on their own, keep out everyone whom the `parent` directory keeps
+    /// out.
     pub(super) fn restricted_by(self, parent: &Self) -> Self {
         if parent.mode & 0o001 != 0 || self.mode & 0o077 == 0 {
             return self;
@@ -263,7 +266,7 @@ impl FileOwnership {
 }
 
 impl NewFile {
-    /// Makes the file appear whole. Fails if one has appeared meanwhile.
+    /// Creates the file atomically. Fails if it has appeared meanwhile.
     fn write(&self) -> io::Result<()> {
         self.put(false)
     }
@@ -287,7 +290,8 @@ impl NewFile {
     }
 }
 
-/// Makes a directory appear with its rights, so that a later plan can leave each one that exists.
+/// Creates a directory atomically with its owner and mode, so that a later plan can skip any
+/// directory that exists.
 fn make_directory(path: &Path, rights: &FileOwnership) -> io::Result<()> {
     let (parent, (user, group)) = (path.parent().unwrap_or(path), rights.ids()?);
     FileAccess::Public.ensure_directory(parent)?;
@@ -297,7 +301,8 @@ fn make_directory(path: &Path, rights: &FileOwnership) -> io::Result<()> {
     fs::rename(&new, path)
 }
 
-/// Returns once a running nginx has new workers. A reload only sends a signal, and succeeds although nginx keeps its old files.
+/// Reloads nginx, and waits until it has new workers. A reload only sends a signal, and succeeds
+/// even if nginx keeps its old config.
 pub(super) fn reload_nginx() -> Result<(), String> {
     run_command(&["nginx", "-t", "-q"])?;
     let (before, started) = (nginx_processes(), Instant::now());
@@ -345,7 +350,7 @@ pub(super) fn path_error(path: &Path) -> impl Fn(io::Error) -> String + use<> {
     move |error| format!("{path}: {error}")
 }
 
-/// Runs a program to its end, and returns its output.
+/// Runs a command to completion, and returns its standard output.
 pub(crate) fn run_command(args: &[impl AsRef<str>]) -> Result<String, String> {
     let args = Vec::from_iter(args.iter().map(AsRef::as_ref));
     let (program, arguments) = args.split_first().ok_or("there is no command")?;

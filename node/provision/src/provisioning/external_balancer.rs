@@ -1,4 +1,6 @@
-//! Changes that a server needs behind an outer balancer: nginx with a free port, and the grant by which its node writes the site.
+//! Plans the changes for a server behind an external balancer: nginx with a free port, and a grant.
+//!
+//! The grant is a file that allows the daemon to write the group's nginx site.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,12 +19,13 @@ use baton_balancer::nginx::NginxSurvey;
 use baton_host::site::SiteEdition;
 use baton_host::snippet_files::CONNECTIONS;
 
-/// Site that a server is to have for an outer balancer.
+/// Desired site on a server behind an external balancer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ExternalBalancerSite {
-    /// The balancer; `None` removes the site.
+    /// The external balancer. `None` removes the site.
     pub behind: Option<ExternalBalancer>,
-    /// Groups of the mesh, if they are known. A site of any other group is left over, and gives up its port.
+    /// Groups of the mesh, if they are known. A site of any other group is left over, and gives up
+    /// its port.
     pub groups: Option<BTreeSet<GroupName>>,
 }
 
@@ -74,8 +77,8 @@ impl ExternalBalancerSite {
     }
 }
 
-/// Adds an nginx in which the group can have the default site of a port, and returns the file for that site. A site of a group that
-/// is not among the `groups` of the mesh gives way.
+/// Plans an nginx in which the group can have the default site on a port, and returns the file for
+/// that site. The site of a group that is not among the mesh's `groups` is withdrawn.
 pub(super) fn claim_port(
     plan: &mut ProvisioningPlan,
     group: &GroupName,
@@ -127,7 +130,7 @@ fn withdraw(
     Ok(())
 }
 
-/// Whether a file has the site of Debian's package, and nobody has made anything of it.
+/// Returns whether a file is the unmodified default site of Debian's package, with no pages added.
 pub(super) fn is_welcome_page(file: &Path) -> bool {
     let is_custom_page = |entry: &std::fs::DirEntry| entry.file_name() != "index.nginx-debian.html";
     file == Path::new(DEFAULT_SITE)

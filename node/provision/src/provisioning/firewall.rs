@@ -1,4 +1,5 @@
-//! Ports that an active ufw closes, and those that it does not protect. baton names them, and changes no firewall.
+//! Warns about ports that an active ufw blocks, and about container ports that it does not protect.
+//! baton never changes a firewall.
 
 use baton_host::config::{Config, ContainerConfig};
 use baton_rollout::cluster::settings::definition::GroupKind;
@@ -58,7 +59,8 @@ fn note_on_closed(status: &str, ports: &[u16]) -> Option<String> {
         .then(|| format!("ufw is active, and closes what the group needs. To open it: {commands}"))
 }
 
-/// The first rule that matches decides. The whole world must reach ports 80 and 443, and any source will do for another one.
+/// Returns whether ufw blocks a port. The first matching rule decides. Ports 80 and 443 must be
+/// open to everyone, and any allowed source is enough for other ports.
 fn is_closed(status: &str, port: u16) -> bool {
     let decision = status.lines().find_map(|line| {
         let (before, source) = line.split_once(" IN ")?;

@@ -1,4 +1,7 @@
-//! Changes that a balancer needs for the domains of a group: nginx, certbot, and the grant by which its node writes the site.
+//! Plans the changes that a balancer needs to serve the domains of a group: nginx, certbot, and a
+//! grant.
+//!
+//! The grant is a file that allows the daemon to write the group's nginx site.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, TcpListener};
@@ -34,24 +37,25 @@ const CERTBOT_TIMERS: [&str; 3] =
 /// Longest name that nginx takes without `server_names_hash_bucket_size`.
 const NAME_BYTES_MAX: usize = 46;
 
-/// Site that a balancer is to have.
+/// Desired site on a balancer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FrontendSite {
     /// Domains to serve.
     pub domains: GroupDomains,
-    /// New certificate of a person's own. Without it, the balancer keeps the one that it has.
+    /// New custom certificate. With `None`, the balancer keeps the one that it has.
     pub certificate: Option<CertificateBundle>,
-    /// Groups of the mesh, if they are known. A site of any other group is left over, and gives up its domains.
+    /// Groups of the mesh, if they are known. A site of any other group is left over, and gives up
+    /// its domains.
     pub groups: Option<BTreeSet<GroupName>>,
     /// Whether other groups give up these domains.
     #[serde(default)]
     pub takes_domains: bool,
-    /// Whether the site has no domain, and gets each request at port 80 for which nginx has no other one.
+    /// Whether the site has no domain, and gets each request on port 80 that matches no other site.
     #[serde(default)]
     pub is_default_server: bool,
 }
 
-/// Returns the certificate that a person has given to a group on this server.
+/// Returns the custom certificate that the admin has given to a group on this server.
 pub fn local_certificate(group: &GroupName) -> Option<CertificateBundle> {
     CertificateBundle::from_pem(
         &text_file::read(&custom_certificate_path(group), FILE_BYTES_MAX).ok()?,
@@ -87,7 +91,8 @@ impl FrontendSite {
             None if names.is_empty() => return Ok(()),
             Some(grant) if names.is_empty() && grant.behind.is_some() => return Ok(()),
             Some(grant) if names.is_empty() => grant.file.clone(),
-            // Another file would leave the site in the earlier one.
+            // Keep the earlier file. With another one, the site would also stay in the earlier
+            // file.
             _ => self
                 .add_nginx_and_certbot(plan, group)
                 .map(|file| before.as_ref().map_or(file, |it| it.file.clone()))?,
@@ -124,7 +129,7 @@ impl FrontendSite {
         Ok(file)
     }
 
-    /// Adds nginx and certbot. Returns the file for the site.
+    /// Returns the file for the site.
     fn add_nginx_and_certbot(
         &self,
         plan: &mut ProvisioningPlan,
@@ -162,7 +167,8 @@ impl FrontendSite {
         Ok(survey.file)
     }
 
-    /// Takes the domains from other groups here, if a person has agreed or the mesh no longer has those groups.
+    /// Takes the domains from other groups on this server, if the admin has agreed or the mesh no
+    /// longer has those groups.
     fn take_from_others(
         &self,
         plan: &mut ProvisioningPlan,
@@ -241,7 +247,7 @@ fn new_file(path: PathBuf, text: &str) -> PlanStep {
     })
 }
 
-/// Adds an nginx that runs and can have these ports, and a further package.
+/// Plans a running nginx that can listen on these ports, and optionally another package.
 pub(super) fn add_running_nginx(
     plan: &mut ProvisioningPlan,
     ports: &[u16],
@@ -261,7 +267,8 @@ pub(super) fn add_running_nginx(
     Ok(())
 }
 
-/// Adds the first files with a person's own lines for a site, and these `further` ones. A person may delete or rename them.
+/// Adds the initial config snippets of a site, and the `further` presets. The user may delete or
+/// rename them.
 pub(super) fn add_preset_snippets(
     plan: &mut ProvisioningPlan,
     group: &GroupName,
@@ -273,7 +280,7 @@ pub(super) fn add_preset_snippets(
     );
 }
 
-/// Returns the change that stores a grant, with the words for its effect.
+/// Returns the change that stores a grant.
 pub(super) fn store_grant(
     group: &GroupName,
     grant: &SiteGrant,
@@ -288,7 +295,7 @@ pub(super) fn store_grant(
     })
 }
 
-/// Returns the words for the step from an earlier form of a site to the present one, with the difference.
+/// Describes the upgrade of a site from an earlier edition to the current one, with a diff.
 pub(super) fn describe_site_upgrade(
     group: &GroupName,
     before: &SiteGrant,
@@ -300,7 +307,7 @@ pub(super) fn describe_site_upgrade(
     Some(format!("\nupdate the site in {}:{}", grant.file.display(), indented(&lines)))
 }
 
-/// Returns whether nginx listens at a port. Its files do not tell, because it may not have read them.
+/// Checks the sockets of nginx, because it may not have read its current config files.
 pub(super) fn nginx_listens_on(port: u16) -> bool {
     let inodes =
         nginx_processes().into_iter().filter_map(processes::sockets).flatten().collect_set();
@@ -309,7 +316,8 @@ pub(super) fn nginx_listens_on(port: u16) -> bool {
     })
 }
 
-/// Returns the change that stores a grant. A first one shows the site as it will be with its certificates.
+/// Returns the change that stores a grant. For a first grant, the description shows the site as it
+/// will be with its certificates.
 fn grant_change(
     group: &GroupName,
     before: Option<&SiteGrant>,

@@ -1,4 +1,4 @@
-//! Changes that a kind of group needs: an engine for containers, or nginx and PHP-FPM for a site.
+//! Plans what each kind of group needs: an engine for containers, or nginx and PHP-FPM for a site.
 
 use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
 use std::path::Path;
@@ -16,7 +16,8 @@ use baton_host::site::{self, SiteEdition, SiteKind};
 use baton_host::snippet_files::SITE_UPLOADS;
 use baton_service::settings_support::provisioned_kind;
 
-/// Packages for a server without PHP: the extensions that WordPress, Laravel, Symfony and MediaWiki ask for.
+/// Packages for a server without PHP: the extensions that WordPress, Laravel, Symfony and MediaWiki
+/// ask for.
 const PHP_PACKAGES: [&str; 11] = [
     "php-fpm",
     "php-cli",
@@ -31,11 +32,10 @@ const PHP_PACKAGES: [&str; 11] = [
     "php-zip",
 ];
 
-/// Directories in which packages put the programs of nginx and apt.
 const BINARY_DIRECTORIES: [&str; 4] =
     ["/usr/local/sbin", "/usr/sbin", "/usr/local/bin", "/usr/bin"];
 
-/// Returns the lines for `node.toml`.
+/// Returns the group's table for `node.toml`.
 pub(super) fn config_table(group: &GroupName, kind: GroupKind) -> String {
     match kind.is_site() {
         true => format!(
@@ -129,21 +129,22 @@ fn add_site(
     settings: &GroupConfig,
 ) -> Result<(), String> {
     let (group, is_php) = (&request.group, kind == GroupKind::Php);
-    // A stored definition has an earlier port, and only one in the server's own table overrides the request.
+    // The stored definition may have an earlier port. Only a port in the server's own table
+    // overrides the request.
     let local_port = || settings.vars.get("port").and_then(|it| it.parse().ok());
     let port = request.port.filter(|_| !settings.overridden.contains(&"port")).or_else(local_port);
     let port = port.ok_or("nginx needs a port for the site: add --port")?;
     let path = site::nginx_file(group);
     let current = std::fs::read_to_string(&path).ok();
-    // The balancers send to the present port until this server has had its turn.
+    // The balancers send to the current port until the rollout reaches this server.
     let in_use =
         local_port().filter(|old_port| *old_port != port && site::has_port(group, old_port));
-    // nginx still has the port of a site whose file a person has just deleted.
+    // nginx still holds the port of a site whose file the admin has just deleted.
     let has_port = match &current {
         Some(text) => text.contains(&format!("listen {port} ")),
         None => local_port() == Some(port) && current_link(Path::new(DATA_DIR), group).exists(),
     };
-    // So it is with a welcome page that an interrupted command has left.
+    // It also holds port 80 for a welcome page that an interrupted command has left.
     let has_port =
         has_port || (plan.is_resumed && port == 80 && super::frontend::nginx_listens_on(port));
     if !has_port && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() {
@@ -215,13 +216,12 @@ fn add_site(
     Ok(())
 }
 
-/// Returns the regular expression for the files that a PHP site sends to nobody.
+/// Returns the regular expression for the files that a PHP site never serves.
 fn tool_files_regex() -> String {
     let names = site::DENIED_FILES.map(|name| name.replace('.', "\\.").replace('*', "[^/]*"));
     format!("/({})$", names.join("|"))
 }
 
-/// Returns the first configuration of a group's PHP-FPM.
 pub(super) fn initial_pool_config(group: &GroupName) -> String {
     include_str!("pool.conf")
         .replace("@GROUP@", group.as_str())
@@ -233,7 +233,7 @@ pub(super) fn is_unchanged(site: &str) -> bool {
     site.split_once('\n').is_some_and(|(_, body)| with_checksum(body) == site)
 }
 
-/// Puts a line above a file by which baton sees whether a person has changed it.
+/// Prepends a line with a hash, by which baton detects that the admin has changed the file.
 fn with_checksum(body: &str) -> String {
     let mut hash = blake3::hash(body.as_bytes()).to_hex();
     hash.truncate(8);

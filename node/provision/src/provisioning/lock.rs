@@ -1,4 +1,5 @@
-//! Turn of a command at changing this server: the wait for it, and the progress that a person sees.
+//! The lock that lets one command at a time change this server, and the progress lines that the
+//! admin sees meanwhile.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -14,15 +15,15 @@ const LOCK_PATH: &str = "/run/baton-preparation.lock";
 /// Time for which a command waits for another one, or for apt.
 pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
-/// Beginning of a line of progress, which a laptop shows at once.
+/// Marks a line of progress, which a laptop shows at once.
 pub const PROGRESS_PREFIX: &str = "... ";
 
-/// The work goes on if the person has left.
+/// Ignores write errors, because the work continues after the admin has disconnected.
 pub(super) fn print_progress(text: &str) {
     let _ = writeln!(io::stderr(), "{PROGRESS_PREFIX}{text}");
 }
 
-/// Waits until no other preparation runs. One goes on after a Ctrl-C at the laptop.
+/// Waits until no other provisioning runs. An earlier one continues after Ctrl-C on the laptop.
 pub(crate) fn acquire() -> Result<File, String> {
     let failed = path_error(Path::new(LOCK_PATH));
     let file = FileAccess::Private

@@ -1,11 +1,18 @@
-//! Preparation of a server for a group: packages, files of nginx and PHP, a unit, and lines of `node.toml`.
+//! Provisions a server for a group: packages, nginx and PHP files, a unit, and entries in
+//! `node.toml`.
 //!
-//! All this gives power over the machine. So only a command of root does it, after a person has seen the [`ProvisioningPlan`], and never a daemon.
+//! All of this gives power over the machine. So only a command that runs as root does it, after an
+//! admin has seen the [`ProvisioningPlan`], and never the daemon.
 //!
-//! * `request`: what a server must have; `change`: single changes; `turn`: one command at a time
-//! * `kind`: changes for a container or a site; [`server_template`]: those that make a server like another one; [`frontend`]: those for the domains of
-//!   a balancer; [`external_balancer`]: those for an outer balancer; [`snippets`]: those for a person's own lines
-//! * `site_settings`: those for the table `[site]`; [`apt`]: packages; `firewall`: ports and ufw; [`undo`]: the reverse of it all, for a removed group
+//! - `request` describes the desired state, `change` is one step towards it, and `turn` lets one
+//!   command run at a time.
+//! - `kind` plans a container engine or a site.
+//! - [`server_template`] plans a copy of another server's setup.
+//! - [`frontend`] plans the domains of a balancer, and [`external_balancer`] the site behind an
+//!   external balancer.
+//! - [`snippets`] plans the user's config snippets, and `site_settings` the `[site]` table.
+//! - [`apt`] installs packages, and `firewall` warns about ufw.
+//! - [`undo`] reverses all of it for a removed group.
 
 pub mod apt;
 pub(crate) mod change;
@@ -37,30 +44,31 @@ pub use lock::PROGRESS_PREFIX;
 pub use request::{GroupBlueprint, GroupRole, ProvisionRequest};
 use snippets::SnippetsChange;
 
-/// Time for nginx to open its ports, and for an engine to answer.
+/// Time for nginx to open its ports, and for a container engine to respond.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Changes that this server still needs. After a failure or a kill, a new plan has the remaining ones.
+/// Changes that this server still needs. After a failure or a kill, a new plan has the remaining
+/// ones.
 #[derive(Default)]
 struct ProvisioningPlan {
     /// Packages, which come before all other changes.
     packages: BTreeSet<String>,
     changes: Vec<PlanStep>,
-    /// Remarks for a person, such as on a file that stays as it is.
+    /// Hints for the admin, such as that a file is left unchanged.
     notes: Vec<String>,
-    /// Hash of the own lines, if the plan changes any.
+    /// Set if the plan changes any config snippets.
     snippets_hash: Option<String>,
     is_resumed: bool,
 }
 
-/// Plan in words.
+/// A plan as it is shown to the admin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanSummary {
     /// Changes, with the text of each file that has no secrets.
     pub changes: Vec<String>,
-    /// Remarks.
+    /// Warnings and hints.
     pub notes: Vec<String>,
-    /// Hashes of the own lines among the changes.
+    /// Hashes of the config snippets among the changes.
     #[serde(default)]
     pub lines: BTreeSet<String>,
 }
@@ -68,7 +76,7 @@ pub struct PlanSummary {
 /// Compares this server with a request. Changes nothing, and blocks.
 ///
 /// # Errors
-/// The server cannot be prepared, for the returned reason.
+/// The server cannot be provisioned. The message says why.
 pub fn plan(request: &ProvisionRequest) -> Result<PlanSummary, String> {
     let _lock = lock::acquire()?;
     let mut shown = ProvisioningPlan::new(
@@ -80,10 +88,11 @@ pub fn plan(request: &ProvisionRequest) -> Result<PlanSummary, String> {
     Ok(shown)
 }
 
-/// Makes the changes if they still are the ones that were shown, and checks the outcome. Blocks.
+/// Applies the changes if they are still the ones that were `shown`, and checks the result. Blocks.
 ///
 /// # Errors
-/// A change has failed, and the later ones were not made. Or the server still differs.
+/// A change has failed, and the later ones were skipped. Or the server still differs from the
+/// request.
 pub fn apply(request: &ProvisionRequest, shown: &PlanSummary, reloads: bool) -> Result<(), String> {
     let (lock, record) = (lock::acquire()?, UnfinishedProvisioning::path(&request.group));
     let plan = ProvisioningPlan::new(request, records::load(&record)?)?;
@@ -211,7 +220,7 @@ impl ProvisioningPlan {
     fn resume(
         UnfinishedProvisioning { packages, has_new_nginx, .. }: UnfinishedProvisioning,
     ) -> Self {
-        // If apt has never begun, the present request decides what is needed.
+        // If apt never started, the current request decides which packages are needed.
         let has_begun =
             apt::is_interrupted() || packages.iter().any(|package| apt::is_configured(package));
         let packages = if has_begun { packages } else { BTreeSet::new() };
@@ -247,7 +256,8 @@ impl ProvisioningPlan {
                 request.group
             ));
         }
-        // A new preset or pool must fit the lines, and those of an interrupted command may be untested.
+        // A new preset or pool must work with the snippets, and an interrupted command may have
+        // left them untested.
         let has_new_file = self.is_resumed
             || self.changes.iter().any(|change| matches!(change, PlanStep::File(_)));
         if !description.is_empty() {
@@ -286,7 +296,8 @@ impl ProvisioningPlan {
         }
         lock::print_progress("installs packages");
         apt::install(&self.packages, lock).or_else(|reason| {
-            // The package starts nginx, which its welcome page prevents without IPv6, or beside another program at port 80.
+            // The package starts nginx. Its welcome page makes that fail without IPv6, or if
+            // another process has port 80.
             if !self.drops_welcome_page() || !Path::new(change::DEFAULT_SITE).is_symlink() {
                 return Err(reason);
             }

@@ -1,4 +1,5 @@
-//! State that a server must have, from the definition of a group and the server's role in it.
+//! The desired state of a server, derived from the definition of a group and the server's role in
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -16,24 +17,24 @@ use super::frontend::FrontendSite;
 use super::server_template::ServerTemplate;
 use super::snippets::DesiredSnippets;
 
-/// Group as it is to be.
+/// Desired state of a group.
 #[derive(Clone, Debug, Default)]
 pub struct GroupBlueprint {
     /// Definition, with the changes of the command.
     pub settings: SettingsView,
-    /// Own lines for nginx and PHP; `None` leaves those of each server alone.
+    /// Config snippets for nginx and PHP. `None` leaves those of each server alone.
     pub snippets: Option<ConfigSnippets>,
-    /// New certificate of a person's own.
+    /// New custom certificate.
     pub certificate: Option<CertificateBundle>,
-    /// Server to imitate.
+    /// Server whose setup is copied.
     pub like: Option<ServerTemplate>,
     /// Groups of the mesh, if they are known.
     pub groups: Option<BTreeSet<GroupName>>,
-    /// Whether a person has agreed that domains move here from other groups.
+    /// Whether the admin has agreed to move domains here from other groups.
     pub takes_domains: bool,
 }
 
-/// Work of a server for a group.
+/// What a server does for a group.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GroupRole {
     /// Whether it runs the service.
@@ -44,7 +45,7 @@ pub struct GroupRole {
     pub builds: bool,
 }
 
-/// State that a server is to get.
+/// Desired state of one server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ProvisionRequest {
     /// Group that the server is to run.
@@ -53,21 +54,22 @@ pub struct ProvisionRequest {
     pub port: Option<u16>,
     /// Kind of the group.
     pub kind: Option<GroupKind>,
-    /// Server to imitate.
+    /// Server whose setup is copied.
     pub like: Option<ServerTemplate>,
     /// Whether the server only builds the group's releases, and runs none.
     #[serde(default)]
     pub only_builds: bool,
-    /// Site that the server is to have as a balancer of the group.
+    /// Site for the group's domains, if the server is one of its balancers.
     #[serde(default)]
     pub front: Option<FrontendSite>,
-    /// Site that the server is to have for an outer balancer.
+    /// Site for requests from an external balancer.
     #[serde(default)]
     pub outer: Option<ExternalBalancerSite>,
-    /// Own lines for this server.
+    /// Config snippets for this server.
     #[serde(default)]
     pub lines: Option<DesiredSnippets>,
-    /// Settings for nginx, with its places on this server; `None` leaves them alone.
+    /// Settings for nginx, with the hops on this server to which they apply. `None` leaves them
+    /// alone.
     #[serde(default)]
     pub site: Option<(SiteSettings, Vec<NginxHop>)>,
     /// Whether another tool writes `node.toml`, and would undo a change of it.
@@ -76,7 +78,7 @@ pub struct ProvisionRequest {
 }
 
 impl GroupBlueprint {
-    /// Returns the parts of own lines that a server in this role reads.
+    /// Returns the kinds of config snippets that a server in this role reads.
     pub fn snippet_targets(&self, role: GroupRole) -> BTreeSet<SnippetTarget> {
         let SettingsView { kind, behind, .. } = &self.settings;
         let is_front = (role.has_domains && self.settings.has_balancer_site())

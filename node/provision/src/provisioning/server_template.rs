@@ -1,6 +1,8 @@
-//! Server that others are to resemble: what its group needs beside the release, and the changes that give this to another server.
+//! `--like`: describes what a group needs on one server besides its release, and plans the same
+//! setup for another server.
 //!
-//! That server may have been broken into. So a person sees each path and each unit before it is written, and no file is replaced.
+//! The template server may be compromised. So the admin sees each path and each unit before it is
+//! written, and no file is replaced.
 
 use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
@@ -20,31 +22,32 @@ use baton_service::systemd::{UNIT_DIR, drop_in};
 /// Size of a unit or of a file of variables that is copied.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// Needs of a group on one server.
+/// The setup of a group on one server.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ServerTemplate {
     /// Table of the group in `node.toml`.
     pub(super) table: String,
     /// Port of the service.
     pub port: Option<u16>,
-    /// Entries of `group` and of `passwd` for the owners of processes and files. In the latter, the group is a name.
+    /// Entries of the `group` and `passwd` databases for the owners of processes and files. In a
+    /// `passwd` entry, the group is a name and not an id.
     groups: BTreeSet<Vec<String>>,
     users: BTreeSet<Vec<String>>,
     directories: Vec<(PathBuf, FileOwnership)>,
     files: Vec<NewFile>,
     /// Units that start at boot.
     enabled: Vec<String>,
-    /// Programs that the units start, and that no release brings.
+    /// Executables that the units start, and that are not part of a release.
     programs: BTreeSet<PathBuf>,
     /// Files that are not copied, each with the reason.
     left_out: Vec<(PathBuf, String)>,
 }
 
 impl ServerTemplate {
-    /// Describes this server. Blocks.
+    /// Blocks.
     ///
     /// # Errors
-    /// The server has nothing of its own for the group, or systemd does not answer.
+    /// The server's `node.toml` has no table for the group, or systemd does not respond.
     pub fn from_this_server(group: &GroupName) -> Result<Self, String> {
         let text = config_text()?;
         let table = edit::extract_group(&text, group).map_err(|it| it.to_string())?;
@@ -89,7 +92,8 @@ impl ServerTemplate {
         Ok(template)
     }
 
-    /// The former units are only the way back: a person may have deleted them, and the release may bring their programs by now.
+    /// The former units are needed only to convert back. The admin may have deleted them, and the
+    /// release may include their executables.
     fn add_conversion(&mut self, file: &Path, settings: &GroupConfig) -> Result<(), String> {
         let record = baton_service::conversion::Conversion::load(file)?;
         self.add_directory(&settings.unit.directory);
@@ -190,7 +194,8 @@ impl ServerTemplate {
         }
     }
 
-    /// Returns the rights for a copy at `to`, and adds its parents: often only a closed directory protects a secret.
+    /// Returns the owner and mode for a copy at `to`, and adds its parent directories, because
+    /// often only a closed directory protects a secret.
     fn rights_at(&mut self, metadata: &Metadata, (from, to): (&Path, &Path)) -> FileOwnership {
         to.parent().into_iter().for_each(|parent| self.add_directory(parent));
         // A link leads through directories that the copy does not get.
@@ -218,7 +223,8 @@ impl ServerTemplate {
         }
     }
 
-    /// Returns the rights for a new entry of this server. A parent that exists here stays as it is, and may be more open than the model's.
+    /// Returns the owner and mode for a new entry on this server. A parent that exists here stays
+    /// as it is, and may be more open than the template's.
     fn rights_here(&self, path: &Path, rights: &FileOwnership) -> FileOwnership {
         let differing = self.directories.iter().filter(|(parent, theirs)| {
             path.starts_with(parent)
@@ -299,7 +305,8 @@ impl ServerTemplate {
         Ok(())
     }
 
-    /// The other server says what is secret. That counts only for a file which a shown text names, and never for a unit.
+    /// Returns whether a file's text may be hidden from the admin. The untrusted template says what
+    /// is secret, so that counts only for a file which a visible text names, and never for a unit.
     fn may_hide(&self, file: &NewFile) -> bool {
         let name = file.path.file_name().unwrap_or_default().to_string_lossy();
         let mut shown =
@@ -314,7 +321,7 @@ impl ServerTemplate {
         file.is_secret && is_named && !file.path.starts_with("/etc/systemd")
     }
 
-    /// Shared storage knows users by their numbers, so each one keeps its number if that is free.
+    /// Shared storage identifies users by id, so each account keeps its id if that is free.
     fn add_accounts(&self, plan: &mut ProvisioningPlan) {
         let mut add = |list: &str, name: &str, (option, number): (&str, &str), command: &[&str]| {
             if getent(list, name).is_none() {
@@ -343,7 +350,8 @@ impl ServerTemplate {
     }
 }
 
-/// Reads a small text. The facts are those of the opened file, because its owner could put a link in its place.
+/// Reads a small text file. The metadata is that of the opened file, because its owner could swap
+/// it for a link.
 fn read(path: &Path) -> io::Result<(Metadata, String)> {
     if !path.metadata()?.is_file() {
         return Err(io::Error::other("it is no plain file"));

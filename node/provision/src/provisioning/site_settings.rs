@@ -1,4 +1,4 @@
-//! Change that gives an nginx of this server the table `[site]` of a group.
+//! Applies a group's `[site]` table to the nginx of this server.
 
 use std::path::{Path, PathBuf};
 
@@ -66,7 +66,7 @@ pub(super) fn add_to(
     Ok(())
 }
 
-/// Refuses a setting that a person's line would double or override.
+/// Rejects a setting that one of the user's config snippets would duplicate or override.
 fn check_snippet_conflicts(
     request: &ProvisionRequest,
     hop: NginxHop,

@@ -1,4 +1,5 @@
-//! Change that gives a server the own lines of its group: all files at once, and only if nginx and PHP-FPM take them.
+//! Installs a group's config snippets, which are the user's custom files for nginx and PHP-FPM. All
+//! files change together, and are kept only if nginx and PHP-FPM accept them.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,23 +21,24 @@ use serde::{Deserialize, Serialize};
 
 use super::change::{FileOwnership, NewFile, delete, indented, path_error, run_command};
 
-/// Directory with the files that baton has withdrawn, or replaced after a person had changed them.
+/// Directory with the files that baton has removed, or replaced after the admin had changed them.
 pub(super) const BACKUPS: &str = "/var/backups/baton";
 
-/// Lines that one server is to have.
+/// Config snippets that one server should have.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DesiredSnippets {
-    /// Hash of all lines of the group.
+    /// Hash of all snippets of the group.
     pub hash: String,
-    /// Parts that this server reads. Files of other parts stay.
+    /// Snippet targets that this server reads. Files for other targets are left alone.
     pub parts: BTreeSet<SnippetTarget>,
-    /// Files of these parts.
+    /// Files for these targets.
     pub files: ConfigSnippets,
 }
 
-/// Change of one file.
 struct FileEdit {
+    /// Path among the group's snippets. Empty for the pool file.
     path: String,
+    /// Path on this server.
     file: PathBuf,
     before: Option<String>,
     after: Option<String>,
@@ -110,11 +112,11 @@ impl SnippetsChange {
         })
     }
 
-    /// Returns the words for each difference, and whether one of them is about a person's file.
+    /// Returns a description of each difference, and whether any of them concerns a snippet file.
     pub(super) fn differences(&self) -> Result<(Vec<String>, bool), String> {
         let written = WrittenSnippets::load(&self.group)?;
         let edits = self.edits(&written);
-        // Such a file could not come back as it was.
+        // Such a file could not be restored as it was.
         let is_unsupported = |edit: &&FileEdit| {
             edit.file.is_symlink()
                 || edit.before.as_ref().is_some_and(|text| {
@@ -174,7 +176,8 @@ impl SnippetsChange {
             let hashes = current.chain(after).map(|text| hash(text)).collect_set();
             written.files.insert(path.clone(), hashes);
         }
-        // A file that was here before the group had it goes with the group's lines, too. It may be the person's only one.
+        // A file that existed before it became a snippet of the group is later removed with the
+        // snippets. It may be the admin's only copy, so back it up.
         for (path, text) in &self.desired.files.0 {
             if let Some(place) =
                 local_path(&self.group, path).filter(|_| !written.contains(path, &text.0))
@@ -185,7 +188,8 @@ impl SnippetsChange {
         }
         store(&record, &written)?;
         edits.extend(self.pool_edit());
-        // The daemon may reload nginx at any time, so a file that closes a path goes only after its successor is there.
+        // The daemon may reload nginx at any time, so a file that closes a path is deleted only
+        // after its replacement exists.
         edits.sort_by_key(|edit| {
             (edit.is_for_domain(), edit.after.is_none(), is_configuration(&edit.path))
         });
@@ -196,7 +200,8 @@ impl SnippetsChange {
             .chunk_by(|a, b| a.is_for_domain() == b.is_for_domain())
             .enumerate()
             .try_for_each(|(before, part)| {
-                // The daemon adapts one site at a time, and only if nginx takes the other one. The last test judges both.
+                // The daemon adapts one site at a time, and only if nginx accepts the other one.
+                // The final test covers both.
                 if before > 0 {
                     let _ = self.test();
                 }
@@ -256,7 +261,8 @@ impl SnippetsChange {
     fn test(&self) -> Result<(), String> {
         let started = Instant::now();
         while let Err(reason) = run_command(&["nginx", "-t", "-q"]) {
-            // The daemon takes a default out of its files once it sees a person's line for that.
+            // The daemon removes a default from its own files once it sees a snippet that sets the
+            // same directive.
             if !reason.contains("is duplicate") || started.elapsed() > super::SETTLE_TIMEOUT {
                 return Err(reason);
             }
@@ -284,7 +290,8 @@ fn is_configuration(path: &str) -> bool {
     Path::new(path).extension().is_some_and(|ending| ending == "conf" || ending == "location")
 }
 
-/// Returns what a person sees of a file. One that can have no directive may hold passwords.
+/// Returns what the admin is shown of a file. The content of a file without directives is hidden,
+/// because it may hold passwords.
 pub fn display_text(path: &str, text: &str) -> String {
     if is_configuration(path) || text.contains(';') || text.contains("_block") {
         format!(":{}", indented(text))
@@ -305,7 +312,8 @@ fn is_overridden(preset: &PresetSnippet, files: &ConfigSnippets) -> bool {
     })
 }
 
-/// Of two `php_value` for one setting the first holds, and of other lines the last. So the pool includes a person's file at both ends.
+/// Adds or removes the `include` of the user's `php.conf`. Of two `php_value` lines for one setting
+/// the first wins, and of other lines the last. So the pool includes the file at both ends.
 pub(super) fn pool_with_include(group: &GroupName, pool: &str, includes: bool) -> String {
     let line = format!("include = \"{}\"\n", snippet_files::php_file(group).display());
     match (includes, pool.contains(&line)) {

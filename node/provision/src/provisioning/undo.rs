@@ -1,4 +1,5 @@
-//! Removal of what baton has made on this server for a group that the mesh no longer has, or for a role that the server has lost. It can be repeated after any interruption.
+//! Removes what baton has set up on this server for a group, after the group was removed or the
+//! server has lost a role in it. It can be repeated after any interruption.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,16 +31,16 @@ use super::change::{delete, path_error, reload_nginx, run_command};
 use super::snippets::{BACKUPS, pool_with_include};
 use super::{apt, config_text, kind, parse_config, reload_daemon};
 
-/// Things of a removed group that stay on a server.
+/// What stays on a server after the cleanup.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct GroupLeftovers {
     /// Directories and volumes that the service has written.
     pub data: Vec<String>,
-    /// Files that a person has changed, or that a person's own files need.
+    /// Files that the admin has changed, or that the admin's own files need.
     pub own: Vec<String>,
     /// Packages of the system.
     pub packages: Vec<String>,
-    /// Whether the daemon has started again for a new `node.toml`.
+    /// Whether the daemon was reloaded for a new `node.toml`.
     pub has_reloaded: bool,
     /// Whether the server still has a role in the group.
     pub has_role: bool,
@@ -62,10 +63,9 @@ struct Cleanup<'a> {
     leftovers: GroupLeftovers,
 }
 
-/// Undoes the preparation for a group whose service has stopped. If the group exists, a part `remaining`. Blocks, within a runtime.
-///
-/// # Errors
-/// A file cannot be deleted, or a program fails.
+/// Undoes the provisioning for a group whose service has stopped. `remaining` has the roles that
+/// the server keeps, or is `None` if the group is gone. Blocks, and must be called within a tokio
+/// runtime.
 pub fn undo(
     group: &GroupName,
     remaining: Option<RemainingRoles>,
@@ -116,7 +116,7 @@ pub fn undo(
         undo.remove_images()?;
         undo.remove_caches()?;
     }
-    // The daemon has deleted the releases, and only an empty directory goes here.
+    // The daemon has deleted the releases. This removes only empty directories.
     service_directories().for_each(|service| _ = fs::remove_dir(service));
     if !remaining.service {
         undo.list_data();
@@ -159,7 +159,8 @@ impl Cleanup<'_> {
         }
     }
 
-    /// Returns whether the site for the group's files stays.
+    /// Removes the site that serves the group's files, unless the admin has changed it. Returns
+    /// whether it stays.
     fn remove_site(&mut self) -> Result<bool, String> {
         let (group, site, pool) =
             (self.group, site::nginx_file(self.group), site::pool_file(self.group));
@@ -190,7 +191,8 @@ impl Cleanup<'_> {
         delete(&site).map(|()| false)
     }
 
-    /// Returns whether the balancer keeps the group, because a person's own lines lead there.
+    /// Removes the group from the balancer. Returns whether it has to stay, because the admin's own
+    /// config refers to it.
     fn remove_frontend(&mut self) -> Result<bool, String> {
         let (group, data_dir) = (self.group, Path::new(DATA_DIR));
         let _lock = managed_upstream::lock(data_dir).map_err(path_error(data_dir))?;
@@ -232,7 +234,8 @@ impl Cleanup<'_> {
         ManagedUpstream::remove(data_dir, group).map_err(path_error(data_dir))?;
         let Ok(text) = fs::read_to_string(&files[0]) else { return Ok(false) };
         delete(&files[0])?;
-        // A person's line may need one of its variables.
+        // Restore the file if nginx fails without it: the admin's config may need one of its
+        // variables.
         dump_nginx_config().map(|_| false).or_else(|reason| {
             replace(&files[0], &text).map_err(path_error(&files[0])).and(Err(reason))
         })
@@ -264,7 +267,8 @@ impl Cleanup<'_> {
             .map(|(path, _)| path);
         let all =
             Vec::from_iter(unchanged.chain(settings).chain(logs).chain(included_files(group)));
-        // A person's other site or a file that stays may need a file, such as that of the passwords.
+        // Another site of the admin, or a snippet that stays, may need one of these files, such as
+        // a password file.
         let mut borrowed = if all.is_empty() { String::new() } else { dump_nginx_config()? };
         let staying = snippet_files::read_local(group)
             .0
@@ -363,7 +367,7 @@ impl Cleanup<'_> {
             home::default_path(group),
             rescue::directory(group),
         ];
-        // Only an empty one goes.
+        // This removes only empty directories.
         paths.iter().for_each(|path| _ = fs::remove_dir(path));
         let configured = self.config.groups.get(group).map(|settings| {
             GroupDirectory::new(&settings.unit.directory, &settings.unit.persist).data_paths()
@@ -436,7 +440,8 @@ fn dump_nginx_config() -> Result<String, String> {
     if kind::has_binary("nginx") { run_command(&["nginx", "-T"]) } else { Ok(String::new()) }
 }
 
-/// Returns a file of nginx, other than the group's `excluded`, in which a name ends with one of these words.
+/// Returns an nginx config file, other than the group's `excluded` files, in which a name ends with
+/// one of `patterns`.
 fn find_referring_file(
     patterns: &[String],
     excluded: &[PathBuf],

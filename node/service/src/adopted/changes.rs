@@ -1,4 +1,5 @@
-//! Files that somebody has changed in the directory of an adopted service, for example with `git pull`.
+//! Warnings about files that were changed by hand in an adopted service's directory, for example by
+//! `git pull`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,7 +13,8 @@ use baton_files::paths::DEFAULT_CONFIG;
 use baton_files::paths::current_link;
 use baton_host::config::Config;
 
-/// Names the changed files of a group on this server, if there are any, and what becomes of them.
+/// Returns a message that lists the group's changed files on this server, together with
+/// `consequence`. `None` if nothing changed.
 pub fn describe(config: &Config, group: &GroupName, consequence: &str) -> Option<String> {
     let (_, unit) = config.adopted().find(|(name, _)| *name == group)?;
     let changed = AdoptionRecord::changed_files(&config.run_dir.join(group.as_str()), unit).ok()?;
@@ -23,19 +25,20 @@ pub fn describe(config: &Config, group: &GroupName, consequence: &str) -> Option
     })
 }
 
-/// Returns the configuration of this machine, if it is that of the node with this data directory.
+/// Loads this machine's configuration. `None` unless it belongs to the node that uses `data_dir`.
 pub fn local_config(data_dir: &Path) -> Option<Config> {
     let config =
         Config::load(Some(Path::new(DEFAULT_CONFIG)), |key| std::env::var(key).ok(), |_| None);
     config.ok().filter(|it| it.data_dir == data_dir)
 }
 
-/// Whether the service on this server runs from a release, and no longer from its own directory.
+/// Whether the service on this server runs from a release instead of its own directory.
 fn is_deployed(config: &Config, group: &GroupName) -> bool {
     current_link(&config.data_dir, group).exists()
 }
 
-/// Returns why the first deployment after an adoption must not begin: its rollback would bring back older files than those in use.
+/// Returns the reason to block the first deployment after an adoption: a rollback would restore
+/// files older than the ones in use.
 pub fn first_deploy_blocker(data_dir: &Path, group: &GroupName, source: &str) -> Option<String> {
     let config = local_config(data_dir).filter(|config| !is_deployed(config, group))?;
     let directory = &config.groups.get(group)?.unit.directory;
@@ -49,7 +52,8 @@ pub fn first_deploy_blocker(data_dir: &Path, group: &GroupName, source: &str) ->
     ))
 }
 
-/// Returns warnings of changed files on this server that a release hides from its service, in one group or in all.
+/// Returns warnings about changed files that the service cannot see, because it runs from a
+/// release. `only` limits the check to one group.
 pub fn hidden_change_warnings(data_dir: &Path, only: Option<&GroupName>) -> Vec<String> {
     let Some(config) = local_config(data_dir) else { return Vec::new() };
     let groups = config
@@ -64,10 +68,10 @@ pub fn hidden_change_warnings(data_dir: &Path, only: Option<&GroupName>) -> Vec<
         .collect()
 }
 
-/// Differences that are named. Further ones are counted.
+/// Number of differences that are listed by name. The rest are only counted.
 const LISTED_MAX: usize = 10;
 
-/// Lists differences between files, one in each line.
+/// Formats one difference per line.
 pub fn format_differences(differences: &BTreeSet<FileDifference>) -> String {
     let line = |difference: &FileDifference| match difference {
         FileDifference::Changed(path) => format!("  differs      {}", path.display()),

@@ -1,4 +1,5 @@
-//! Comparison of a service's own directory with a release, and its renewal from one.
+//! Compares an adopted service's own directory with a release, and updates the directory to match a
+//! release.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
@@ -14,13 +15,14 @@ use baton_files::file::has_same_bytes;
 use baton_files::runnable::SERVICE_FILE;
 use baton_files::walk::GIT_DIR;
 
-/// Directories that are the same for nobody: Python writes the time of its sources into them.
+/// Ignored in comparisons: Python writes source timestamps into this directory, so it differs on
+/// every machine.
 const PYTHON_CACHE: &str = "__pycache__";
 
-/// Difference between a service's own directory and a release, at a path below both.
+/// Difference between a service's own directory and a release. Paths are relative to both.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FileDifference {
-    /// Both have the path, with other contents.
+    /// Both have the path, with different contents.
     Changed(PathBuf),
     /// Only the service's own directory has the path.
     Added(PathBuf),
@@ -28,11 +30,8 @@ pub enum FileDifference {
     Missing(PathBuf),
 }
 
-/// Lists the differences between a service's own `directory` and the files of a release in `tree`. The paths in `except`
-/// belong to the server and are left out.
-///
-/// # Errors
-/// A file cannot be read.
+/// Lists the differences between a service's own `directory` and the release in `tree`. The paths
+/// in `except` belong to the server and are skipped.
 pub fn compare(
     directory: &Path,
     tree: &Path,
@@ -54,11 +53,12 @@ pub fn compare(
     Ok(differences)
 }
 
-/// Makes a service's own `directory` equal to the files of a release in `tree`, except for the paths in `except`. Files
-/// that are replaced, or that the release lacks, move to `replaced`, so that none is lost. Returns their number.
+/// Makes a service's own `directory` match the release in `tree`, apart from the paths in `except`.
+/// Files that differ or that the release lacks move to `replaced`, so none is lost. Returns how
+/// many moved.
 ///
 /// # Errors
-/// The disk fails. The same call goes on where this one stopped.
+/// On an I/O error, calling this again resumes the work.
 pub fn sync_to_release(
     directory: &Path,
     tree: &Path,
@@ -68,7 +68,8 @@ pub fn sync_to_release(
     sync_to_release_as(directory, tree, except, replaced, &directory.metadata()?)
 }
 
-/// Like [`sync_to_release`], for files that have moved out of the service's own directory. `owner` describes that directory.
+/// Like [`sync_to_release`], for files that were moved out of the service's own directory. `owner`
+/// is the metadata of that original directory.
 pub fn sync_to_release_as(
     directory: &Path,
     tree: &Path,
@@ -77,13 +78,14 @@ pub fn sync_to_release_as(
     owner: &Metadata,
 ) -> io::Result<usize> {
     let differences = compare(directory, tree, except)?;
-    // The service runs meanwhile, and its user could put a link in the place of any directory.
+    // The service keeps running, and its user could replace any directory with a symlink.
     let (top, mut moved) = (DirHandle::open_checked(directory)?, 0);
     for difference in &differences {
         let (FileDifference::Changed(path) | FileDifference::Added(path)) = difference else {
             continue;
         };
-        // A directory that moved has taken its content with it. One that holds persistent files must stay.
+        // Skip entries that already moved with their parent, and directories that contain
+        // persistent files.
         let holds_persistent = except.iter().any(|kept| kept.starts_with(path));
         if directory.join(path).symlink_metadata().is_err() || holds_persistent {
             continue;
@@ -109,7 +111,7 @@ fn split(path: &Path) -> (&Path, &Path) {
     (path.parent().unwrap_or(path), Path::new(path.file_name().unwrap_or_default()))
 }
 
-/// Opens a directory, and makes it first if necessary. It can be read by those who can read the directory that `limits` describes.
+/// Opens a directory, creating it if needed with the owner and read permissions of `limits`.
 fn open_or_create_like(path: &Path, limits: &Metadata) -> io::Result<DirHandle> {
     let (parent, name) = split(path);
     let parent = DirHandle::open_checked(parent)?;
@@ -131,7 +133,8 @@ fn make_directory(
     made.set_permissions(limits).map(|()| made)
 }
 
-/// Returns the files in a service's own `directory` that were written after `since`, except for the paths in `except`.
+/// Returns the files in a service's own `directory` that were written after `since`, except for the
+/// paths in `except`.
 pub(super) fn written_after(
     directory: &Path,
     except: &[PathBuf],
@@ -152,7 +155,8 @@ fn paths(directory: &Path, except: &[PathBuf]) -> io::Result<BTreeSet<PathBuf>> 
         for entry in fs::read_dir(directory.join(&parent))? {
             let entry = entry?;
             let path = parent.join(entry.file_name());
-            // No release has the data of git, so it is no difference, and `baton unadopt` leaves it in its place.
+            // Releases never contain git data, so it is not a difference, and `baton unadopt`
+            // leaves it in place.
             if entry.file_name() == PYTHON_CACHE
                 || entry.file_name() == GIT_DIR
                 || except.contains(&path)
@@ -179,14 +183,14 @@ fn is_same(a: &Path, b: &Path) -> io::Result<bool> {
     if metadata_a.is_dir() {
         return Ok(true);
     }
-    // Releases keep no other bits than who may run a file.
+    // The executable bit is the only permission that a release preserves.
     let executable_bit = |file: &Metadata| file.mode() & 0o100;
     Ok(executable_bit(&metadata_a) == executable_bit(&metadata_b)
         && metadata_a.len() == metadata_b.len()
         && has_same_bytes(a, b)?)
 }
 
-/// Copies one entry of a release. It gets the owner of the service's own directory.
+/// Copies one entry of a release, and gives it the owner of the service's own directory.
 fn copy(from: &Path, parent: &DirHandle, name: &Path, owner: &Metadata) -> io::Result<()> {
     let (metadata, to) = (from.symlink_metadata()?, parent.join(name));
     if metadata.is_symlink() {

@@ -1,7 +1,11 @@
-//! Adoption of a service that a systemd unit runs already, and its end.
+//! Adoption: baton takes over a service that a systemd unit already runs, and can hand it back
+//! later.
 //!
-//! * [`AdoptionRecord`]: the release that the service's own directory holds
-//! * [`files`]: comparison of that directory with a release, and its renewal
+//! The service's "own directory" is the one that it ran from before the adoption.
+//!
+//! - [`AdoptionRecord`]: records which release matches that directory
+//! - [`files`]: compares the directory with a release, and updates it from one
+//! - [`changes`]: warns about files that were edited there since the adoption
 
 pub mod changes;
 pub mod files;
@@ -16,21 +20,23 @@ use baton_files::access::FileAccess;
 use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically;
 
-/// End of the name of the link to the release that adopted workers run, after the name of their group.
+/// Suffix after the group name that forms the name of the link to the release that adopted workers
+/// run.
 pub const WORKERS_LINK: &str = "+workers";
 
-/// File in the directory of a group's state on a node.
+/// Name of the record in the group's state directory.
 const RECORD_FILE: &str = "own-files";
 
-/// Word that follows the release in the file if baton is to leave the service.
+/// Follows the release id in the record while the service is being unadopted.
 const UNADOPTING_MARKER: &str = "leaves";
 
-/// Release that the service's own directory holds. Processes that see no other files run this release.
+/// Records which release matches the adopted service's own directory. A process that sees only that
+/// directory runs this release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AdoptionRecord {
-    /// Release with the same files.
     pub release: ReleaseId,
-    /// Whether the service is to run from its own files after its next start, because baton leaves it.
+    /// Whether baton is handing the service back, so that it runs from its own directory after its
+    /// next start.
     pub is_unadopting: bool,
 }
 
@@ -43,10 +49,7 @@ impl AdoptionRecord {
         Some(Self { release, is_unadopting: fields.next() == Some(UNADOPTING_MARKER) })
     }
 
-    /// Writes the record, durably.
-    ///
-    /// # Errors
-    /// The disk fails.
+    /// Writes the record durably.
     pub fn store(self, dir: &Path) -> io::Result<()> {
         FileAccess::Private.ensure_directory(dir)?;
         let leaves = if self.is_unadopting { UNADOPTING_MARKER } else { "" };
@@ -54,8 +57,8 @@ impl AdoptionRecord {
         write_atomically(&dir.join(RECORD_FILE), text.as_bytes()).map_err(io::Error::other)
     }
 
-    /// Returns the files that somebody has changed in the service's own directory since the record was written. The
-    /// release of the record may be deleted by now, so the times of the files decide.
+    /// Returns the files in the service's own directory that changed since the record was written.
+    /// Compares modification times, because the recorded release may have been deleted.
     ///
     /// # Errors
     /// There is no record, or the directory cannot be read.
@@ -67,10 +70,6 @@ impl AdoptionRecord {
         Ok(written)
     }
 
-    /// Removes the record.
-    ///
-    /// # Errors
-    /// The disk fails.
     pub fn remove(dir: &Path) -> io::Result<()> {
         match std::fs::remove_file(dir.join(RECORD_FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

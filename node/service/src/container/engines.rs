@@ -1,4 +1,5 @@
-//! Engines of this server. They get the image of each staged release, and lose it with the release.
+//! Keeps the images in this server's container engines in sync with the store. An image is loaded
+//! when its release is staged, and removed when the release is deleted.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -14,10 +15,10 @@ use baton_files::image::{self, ImageName};
 use baton_host::config::Config;
 use baton_host::store::{PreparedRelease, Store};
 
-/// Copies of an image that an engine writes: the archive, and then the unpacked layers.
+/// An engine writes an image to disk twice: as an archive, and as unpacked layers.
 const IMAGE_COPIES: u64 = 2;
 
-/// Engines that the groups of this server use. All methods block, like those of the store.
+/// Container engines that this server's groups use. All methods block, as the store's do.
 #[derive(Default)]
 pub struct ContainerEngines {
     /// Each engine, with the runtime that waits for its commands.
@@ -25,13 +26,12 @@ pub struct ContainerEngines {
 }
 
 impl ContainerEngines {
-    /// Returns the engines that the groups of a configuration use.
     pub fn from_config(config: &Config) -> Self {
         let all = config.groups.values().filter_map(|group| Some(group.container.as_ref()?.engine));
         Self { all: all.map(|engine| (engine, Handle::current())).collect_map() }
     }
 
-    /// Refuses an image for which an engine has no room, before it is fetched.
+    /// Fails if an engine lacks the disk space for the image. Runs before the image is fetched.
     pub fn check_space(&self, store: &Store, prepared: &PreparedRelease) -> Result<(), StoreError> {
         if prepared.manifest.service().is_none_or(|spec| spec.container.is_none()) {
             return Ok(());
@@ -56,7 +56,8 @@ impl ContainerEngines {
         Ok(())
     }
 
-    /// Loads the image of a release in advance, while the server is still in use. After a failure, the start tries again.
+    /// Loads a release's image ahead of time, while the server is still in service. If this fails,
+    /// starting the release tries again.
     pub fn load(&self, store: &Store, release: ReleaseId) {
         let is_image = || {
             store.manifest(release).is_ok_and(|manifest| {
@@ -83,7 +84,8 @@ impl ContainerEngines {
     }
 }
 
-/// Removes only baton's names, and without force. The engine keeps an image that has another name, a child or a container.
+/// Removes only the tags that baton created, and never forces. The engine keeps an image that has
+/// another tag, a child image or a container.
 async fn prune(engine: ContainerEngine, store: &Store) -> Result<(), String> {
     let listed = engine.query(&["images", "--format={{.Repository}}:{{.Tag}}"]).await?;
     let is_old = |name: &&str| {

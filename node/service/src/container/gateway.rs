@@ -1,4 +1,5 @@
-//! Gateways of a container's network. To the container, connections from the server's loopback come from there.
+//! Finds the gateway addresses of a container's network. The container sees connections from the
+//! server's loopback as coming from a gateway.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -9,10 +10,8 @@ use tokio::time::timeout;
 use baton_files::engine::ContainerEngine;
 use baton_host::config::ContainerConfig;
 
-/// Time limit for the answer of the engine.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Asks the engine for the gateways.
 pub(crate) async fn gateways(config: &ContainerConfig) -> Result<Vec<IpAddr>, String> {
     let engine = config.engine;
     let network = match (config.network.as_deref(), engine) {
@@ -28,12 +27,13 @@ pub(crate) async fn gateways(config: &ContainerConfig) -> Result<Vec<IpAddr>, St
     ))
 }
 
-/// Returns the gateway of each subnet. The engines, and the versions of podman, nest these in different ways.
+/// Returns the gateway of each subnet. Searches recursively, because the JSON nesting differs
+/// between engines and podman versions.
 fn find_gateways(value: &Value) -> Vec<IpAddr> {
     let text = |names: [&str; 2]| names.iter().find_map(|name| value.get(name)?.as_str());
     match (value, text(["subnet", "Subnet"])) {
         (_, Some(subnet)) => {
-            // Until its first restart, Docker does not name the gateway of its default network.
+            // Docker omits the gateway of its default network until its first restart.
             let first = || {
                 Some(
                     Ipv4Addr::from_bits(

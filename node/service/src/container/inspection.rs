@@ -1,4 +1,4 @@
-//! Facts that Docker and podman give about a container.
+//! Queries Docker or podman about containers, and parses the output.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use serde_json::Value;
 use baton_base::collect::CollectTree as _;
 use baton_files::engine::ContainerEngine;
 
-/// Container that runs, or has run last under its name.
+/// Output of `container inspect`, for a running or stopped container.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct ContainerInfo {
@@ -26,7 +26,7 @@ pub(super) struct ContainerInfo {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct ContainerState {
-    /// First process, or 0 if the container does not run.
+    /// Id of the container's init process, or 0 if the container is stopped.
     pub(super) pid: u32,
 }
 
@@ -40,30 +40,29 @@ pub(super) struct Mount {
     pub(super) destination: PathBuf,
 }
 
-/// Way in which a path of a container differs from its image.
+/// How a path in a container differs from its image.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
     Added,
     Modified,
 }
 
-/// Returns the names of all containers.
 pub(super) async fn container_names(engine: ContainerEngine) -> Result<Vec<String>, String> {
     let all = engine.query(&["ps", "--all", "--format={{.Names}}"]).await?;
     Ok(all.split(['\n', ',']).map(str::to_owned).collect())
 }
 
-/// Returns those of the `requested` containers that exist.
+/// Inspects the `requested` containers, and skips any that do not exist.
 pub(super) async fn inspect(
     engine: ContainerEngine,
     requested: &[String],
 ) -> Result<Vec<ContainerInfo>, String> {
-    // The answer to a name that is missing looks like any other failure.
+    // List the containers first, because inspecting a missing one fails like any other error.
     let (all, mut present) = (container_names(engine).await?, Vec::new());
     for name in requested.iter().filter(|name| all.contains(name)) {
         match ContainerInfo::inspect(engine, name).await {
             Ok(container) => present.push(container),
-            // Its unit removes a container that has crashed, and starts the next one, at any moment.
+            // At any moment, the unit may remove a crashed container and start a new one.
             Err(_) if !container_names(engine).await?.contains(name) => {}
             Err(_) => present.push(ContainerInfo::inspect(engine, name).await?),
         }
@@ -83,7 +82,7 @@ impl ContainerInfo {
         self.mounts.iter().flatten()
     }
 
-    /// Returns the innermost mount that holds a path.
+    /// Returns the innermost mount that contains `path`.
     pub(super) fn mount_containing(&self, path: &Path) -> Option<&Mount> {
         self.mounts()
             .filter(|mount| path.starts_with(&mount.destination))
@@ -95,7 +94,8 @@ impl ContainerInfo {
             .join(self.config.get("WorkingDir").and_then(Value::as_str).unwrap_or_default())
     }
 
-    /// Returns the directory with all that the container has written. Only the storage drivers for overlayfs name one.
+    /// Returns the directory that holds everything the container wrote. Only overlayfs storage
+    /// drivers report one.
     pub(super) fn upper_directory(&self) -> Option<&Path> {
         self.graph_driver.pointer("/Data/UpperDir")?.as_str().map(Path::new)
     }

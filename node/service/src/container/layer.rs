@@ -1,6 +1,8 @@
-//! Writable layer of a container: the files that it has written outside its volumes, and that vanish with it.
+//! Reads a container's writable layer: the files that it wrote outside its volumes, which are
+//! deleted with it.
 //!
-//! Root reads these files, and the container chooses their names. So no path leads through a link or a mount.
+//! Root reads these files, but the container chooses their names. So no path lookup follows a
+//! symlink or crosses a mount.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,21 +16,22 @@ use baton_base::collect::CollectTree as _;
 use baton_files::engine::ContainerEngine;
 use baton_host::dir_handle::DirHandle;
 
-/// Beginning of each SQLite database, whatever its name.
+/// First bytes of every SQLite database file.
 pub(super) const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
 
-/// Entries of a directory tree that are looked at, which takes a few seconds.
+/// Limit on the entries scanned in one directory tree. Scanning this many takes a few seconds.
 const ENTRIES_MAX: usize = 500_000;
 
-/// Open layer. It stays readable after its container has stopped.
+/// Open handle to a writable layer. It stays readable after the container stops.
 pub(super) struct WritableLayer {
     root: DirHandle,
-    /// Paths that the container has written; `None` if `root` has no others.
+    /// Paths that the container wrote. `None` if `root` contains only such paths.
     written: Option<BTreeSet<PathBuf>>,
 }
 
 impl WritableLayer {
-    /// Opens the layer of a container. Returns `None` if the container has stopped, and only its engine can read the layer.
+    /// Opens the layer of a container. Returns `None` if the container has stopped, and only its
+    /// engine can read the layer.
     pub(super) async fn for_container(
         engine: ContainerEngine,
         container: &ContainerInfo,
@@ -52,11 +55,11 @@ impl WritableLayer {
         Ok(paths)
     }
 
-    /// Opens a plain file.
+    /// Opens a regular file. Any other file type gives `NotFound`.
     pub(super) fn open(&self, path: &Path) -> io::Result<File> {
         let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::NotFound)?;
         let parent = self.root.open_subdir(&relative(parent))?;
-        // To open a device may have an effect.
+        // Check the type first, because opening a device can have side effects.
         if FileType::from_raw_mode(parent.stat(name)?.st_mode) != FileType::RegularFile {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -65,12 +68,13 @@ impl WritableLayer {
     }
 }
 
-/// Opens the root directory of a container that runs.
+/// Opens the root directory of a running container.
 pub(super) fn open_root(container: &ContainerInfo) -> Option<DirHandle> {
     DirHandle::open(Path::new(&format!("/proc/{}/root/.", container.state.pid))).ok()
 }
 
-/// Returns the paths that a container has written. The engine also lists the places at which it has mounted something.
+/// Returns the paths that a container wrote. Filters out mount points, which the engine also lists
+/// as changes.
 pub(super) async fn written_paths(
     engine: ContainerEngine,
     container: &ContainerInfo,
@@ -79,18 +83,18 @@ pub(super) async fn written_paths(
     Ok(changed.filter(|path| container.mount_containing(path).is_none()).collect_set())
 }
 
-/// Reads the beginning of a file, and returns whether it is that of a database.
 pub(super) fn has_sqlite_header(file: &mut impl Read) -> bool {
     let mut header = [0; SQLITE_HEADER.len()];
     file.read_exact(&mut header).is_ok() && header == *SQLITE_HEADER
 }
 
-/// Returns a path of a container as one that stays below any directory.
+/// Keeps only the normal components of a container path, so that it cannot escape a directory that
+/// it is joined to.
 pub(super) fn relative(path: &Path) -> PathBuf {
     path.components().filter(|part| matches!(part, Component::Normal(_))).collect()
 }
 
-/// Returns all entries below `top` that are no directories. Blocks.
+/// Returns every entry below `top` that is not a directory. Blocks.
 pub(super) fn files_below(root: &DirHandle, top: &Path) -> io::Result<Vec<PathBuf>> {
     let (mut files, mut directories, mut count) = (Vec::new(), vec![top.to_owned()], 0);
     while let Some(directory) = directories.pop() {

@@ -1,4 +1,5 @@
-//! Limit for Docker's own copy of a container's output. The journal has all lines, and Docker's default is a file that grows for ever.
+//! Limits Docker's own copy of a container's output. The journal already has every line, and by
+//! default Docker's log file grows without bound.
 
 use std::path::Path;
 
@@ -13,9 +14,10 @@ const LIMITS: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "3")];
 const CONFIG: &str = "/etc/docker/daemon.json";
 const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Returns the options of `docker run` that bound the log, unless the container's `arguments` or the server choose a driver or a size.
+/// Returns the `docker run` options that limit the log. Empty if the container's `arguments` or the
+/// Docker daemon already set another driver or a size.
 pub(super) fn options(arguments: &[String]) -> Vec<String> {
-    // Docker's API tells the daemon's driver, but not its options.
+    // Docker's API reports the daemon's log driver, but not the driver's options.
     let process = std::fs::read_to_string("/run/docker.pid")
         .ok()
         .and_then(|id| id.trim().parse::<u32>().ok());
@@ -42,7 +44,8 @@ fn missing_options(args: &[String], config: &Value) -> Vec<String> {
     if driver.is_some_and(|driver| driver != DRIVER) || is_set("max-size") {
         return Vec::new();
     }
-    // The unit outlasts a change of the daemon's driver, and another driver would refuse these options.
+    // Pin the driver: the unit outlives a change of the daemon's default, and another driver would
+    // reject these options.
     let limits = LIMITS
         .iter()
         .filter(|(name, _)| !is_set(name))
@@ -50,7 +53,7 @@ fn missing_options(args: &[String], config: &Value) -> Vec<String> {
     [format!("--log-driver={DRIVER}")].into_iter().chain(limits).collect()
 }
 
-/// Returns the values of an option, in both of its spellings.
+/// Returns the values of an option, given as `--option value` or `--option=value`.
 fn option_values<'a>(args: &'a [String], option: &str) -> Vec<&'a str> {
     let value = |(at, arg): (usize, &'a String)| match arg.strip_prefix(option)? {
         "" => args.get(at + 1).map(String::as_str),

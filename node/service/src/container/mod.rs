@@ -1,11 +1,15 @@
-//! Releases that are images, and run in containers of Docker or podman. No registry takes part.
+//! Runs releases that are container images, with Docker or podman (the "engine"). No registry is
+//! involved.
 //!
-//! * [`Container`]: options with which a release runs
-//! * `volumes`: the paths that outlast a release; `handover`: fills a new volume from the container that runs
-//! * `inspection`: what an engine says about a container; `layer`: the files that it has written outside its volumes
-//! * [`stray`]: the databases among those, for a plan; [`rescue`]: copies them before the container is removed
-//! * `log_limit`: bounds Docker's own copy of the output
-//! * `engines`: keeps the images of the engines in step with the [store](baton_files::image)
+//! - [`Container`]: the options that a release runs with
+//! - `volumes`: paths that outlive a release
+//! - `handover`: fills a new volume from the running container
+//! - `inspection`: what the engine reports about a container
+//! - `layer`: files that a container wrote outside its volumes
+//! - [`stray`]: finds the databases among those files, for a plan
+//! - [`rescue`]: copies those databases before the container is removed
+//! - `log_limit`: limits Docker's own copy of the output
+//! - `engines`: keeps the engines' images in sync with the [store](baton_files::image)
 
 mod engines;
 pub(crate) mod gateway;

@@ -1,4 +1,5 @@
-//! Options of `docker run` and `podman run`, from a release and the configuration of this server.
+//! Builds the `docker run` or `podman run` command line from a release and this server's
+//! configuration.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,29 +18,28 @@ use baton_host::config::ContainerConfig;
 /// Option that names the release of a container.
 const RELEASE_LABEL: &str = "--label=baton.release=";
 
-/// Time limit for finding the process of a container, which holds up the supervision of the service.
+/// Short, because supervision of the service is blocked during the lookup.
 const PID_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Container of one process of a release.
+/// Everything needed to run one process of a release in a container.
 #[derive(Clone, Debug)]
 pub struct Container {
     /// Name in the engine.
     pub name: String,
-    /// Image that it runs.
     pub image: ImageName,
-    /// Path of the engine's client.
+    /// Path of the `docker` or `podman` binary.
     pub client: PathBuf,
     /// Settings of the release.
     pub spec: ContainerSpec,
     /// Settings of the server, with its variables filled in.
     pub config: ContainerConfig,
-    /// Volumes that baton names.
+    /// Named volumes that baton manages.
     pub volumes: Volumes,
 }
 
 impl Container {
-    /// Returns a container for a worker or a task. It has everything but the addresses of the service, and its labels:
-    /// some proxies find services by them.
+    /// Returns a container for a worker or task. It has neither the service's addresses nor its
+    /// labels, because some proxies discover services by label.
     pub(crate) fn auxiliary(&self, name: String) -> Self {
         let config = ContainerConfig {
             ports: Vec::new(),
@@ -54,7 +54,7 @@ impl Container {
                 .collect(),
             ..self.config.clone()
         };
-        // Both engines take an empty program for none.
+        // Both engines treat an empty entrypoint as none.
         let bypass = self.spec.bypass_entrypoint.then(String::new);
         let entrypoint = bypass.or_else(|| self.spec.entrypoint.clone());
         Self {
@@ -65,14 +65,14 @@ impl Container {
         }
     }
 
-    /// Returns the container without the volumes at these paths.
     pub(crate) fn without_volumes(&self, paths: &[PathBuf]) -> Self {
         let mut container = self.clone();
         container.volumes.kept.retain(|it| !paths.contains(&it.path));
         container
     }
 
-    /// Returns the client with its options, up to the image. The settings of the server come last, and so they win.
+    /// Returns the `run` command line, up to but excluding the image. The server's settings come
+    /// last, so they take precedence.
     pub(crate) fn run_command(&self, run: &ProcessSpec) -> Vec<String> {
         let Self { name, image, client, spec, config, volumes } = self;
         let mut args =
@@ -106,17 +106,18 @@ impl Container {
             .concat()
     }
 
-    /// Returns the id of the first process in the container. It is no child of the client.
+    /// Returns the id of the container's init process, which is not a child of the engine's client.
     pub(crate) async fn pid(&self) -> Option<u32> {
         let args = ["container", "inspect", "--format={{.State.Pid}}", &self.name];
         timeout(PID_LOOKUP_TIMEOUT, self.config.engine.query(&args)).await.ok()?.ok()?.parse().ok()
     }
 }
 
-/// Returns the release that a process of an engine's client runs; `None` for other processes.
+/// Returns the release that a `docker run` or `podman run` process runs, or `None` for any other
+/// process.
 ///
 /// # Errors
-/// The process has ended.
+/// The process has exited.
 pub fn release_of_client(process: u32) -> std::io::Result<Option<ReleaseId>> {
     let args = std::fs::read(format!("/proc/{process}/cmdline"))?;
     if args.is_empty() {

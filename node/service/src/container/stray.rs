@@ -1,4 +1,5 @@
-//! SQLite databases that the containers of a group keep outside their volumes, so that the next release would not get them.
+//! Finds stray databases: SQLite files that a group's containers keep outside their volumes, and
+//! that the next release would lose.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use crate::supervisor::blocking;
 use baton_files::engine::ContainerEngine;
 use baton_host::config::GroupConfig;
 
-/// Databases of one container that are reported.
+/// Limit on the databases reported per container.
 const DATABASES_MAX: usize = 200;
 
 /// Database in the writable layer of a container.
@@ -23,16 +24,19 @@ const DATABASES_MAX: usize = 200;
 pub struct StrayDatabase {
     /// Full path in the container.
     pub path: PathBuf,
-    /// Whether the next start moves it into a volume, because `persist` has its directory.
+    /// Whether `persist` covers its directory, so that the next start moves it into a volume.
     pub is_in_persist: bool,
-    /// Whether the container is that of the service. A new volume takes no files from a worker.
+    /// Whether it is in the service's container, not a worker's. A new volume is never filled from
+    /// a worker.
     pub is_of_service: bool,
-    /// Directory of the database as `persist` would name it; `None` if a volume there would hide files of the image.
+    /// Directory of the database as `persist` would name it; `None` if a volume there would hide
+    /// files of the image.
     directory: Option<String>,
 }
 
 impl StrayDatabase {
-    /// Returns the value of `--persist` that keeps the database, if a group of this kind accepts one.
+    /// Returns the value of `--persist` that keeps the database, if a group of this kind accepts
+    /// one.
     pub fn persist_argument(&self, kind: Option<GroupKind>) -> Option<&str> {
         self.directory.as_deref().filter(|directory| {
             let layout = ServiceLayout {
@@ -47,12 +51,13 @@ impl StrayDatabase {
     }
 }
 
-/// Failure to look into the containers of a group.
+/// Failure to inspect a group's containers.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct InspectionError {
     /// Error of the engine or the system.
     pub why: String,
-    /// Stopped container whose databases could not be copied. No second one can stay beside it.
+    /// Stopped container that was kept because its databases could not be copied. Only one can be
+    /// kept.
     pub unsaved: Option<String>,
 }
 
@@ -65,14 +70,14 @@ impl From<String> for InspectionError {
 /// Containers that a group has on this server.
 pub(crate) struct GroupContainers {
     engine: ContainerEngine,
-    /// Name of each container, and whether it is one of the service.
+    /// Name of each container, and whether it runs the service (as opposed to a worker).
     in_use: Vec<(String, bool)>,
     /// Stopped containers whose databases could not be copied.
     pub(crate) unsaved: Vec<String>,
 }
 
 impl GroupContainers {
-    /// Asks the engine. Returns `None` for a group without one.
+    /// Lists the group's containers. Returns `None` if the group does not use containers.
     pub(crate) async fn list(config: &GroupConfig) -> Result<Option<Self>, String> {
         let Some(container) = &config.container else { return Ok(None) };
         let slots = Slot::BOTH.map(|slot| config.slot_unit(slot).container_name());
@@ -90,7 +95,7 @@ impl GroupContainers {
         Ok(Some(found))
     }
 
-    /// Looks into each container that can be read.
+    /// Searches every readable container for stray databases.
     pub(crate) async fn databases(
         &self,
         persist: &[PathBuf],
@@ -107,10 +112,11 @@ impl GroupContainers {
             };
             let mut paths =
                 blocking(move || layer.databases().map_err(|error| error.to_string())).await?;
-            // Programs fill their caches again, and a browser has dozens of databases there.
+            // Applications rebuild their caches, and a browser keeps dozens of databases there.
             paths.retain(|path| path.iter().all(|part| part != ".cache"));
             paths.retain(|path| !disposable.iter().any(|above| path.starts_with(above)));
-            // Those that are safe must not displace another one.
+            // Sort databases that `persist` covers last, so that they push no endangered one past
+            // the limit.
             let working_dir = container.working_directory();
             paths.sort_by_key(|path| {
                 persist.iter().any(|persisted| path.starts_with(working_dir.join(persisted)))
@@ -151,7 +157,8 @@ impl GroupContainers {
     }
 }
 
-/// Returns the databases that the containers of a group have outside their volumes and outside `disposable`.
+/// Returns the databases that the containers of a group have outside their volumes and outside
+/// `disposable`.
 ///
 /// # Errors
 /// The engine does not answer, or a container cannot be read.
@@ -164,7 +171,8 @@ pub async fn databases(
     found.map_err(|why| InspectionError { why, unsaved: containers.unsaved.first().cloned() })
 }
 
-/// Returns whether the container itself has made each file of a directory. Blocks.
+/// Returns whether the container created every file in `directory`, so that none comes from the
+/// image. Blocks.
 fn has_only_data(
     container: &ContainerInfo,
     changes: &BTreeMap<PathBuf, Change>,

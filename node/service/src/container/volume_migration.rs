@@ -1,7 +1,8 @@
-//! First use of a volume: it gets the data that the service's container has at its path so far.
+//! Fills a new volume with the data that the service's current container has at the volume's path.
 //!
-//! Without a volume that baton names, a `VOLUME` lies in one without a name, and any other path in the container's own layer. The next
-//! start would leave the first behind, and delete the second.
+//! Until baton creates a named volume, a `VOLUME` path is in an anonymous volume, and any other
+//! path is in the container's writable layer. The next start would orphan the anonymous volume and
+//! delete the layer.
 
 use std::fs;
 use std::io;
@@ -19,34 +20,36 @@ use baton_files::access::FileAccess;
 use baton_files::engine::ContainerEngine;
 use baton_host::mounts;
 
-/// Digits of the name that an engine gives to a volume without one.
+/// Number of hex digits in the name that an engine generates for an anonymous volume.
 const ANONYMOUS_NAME_LEN: usize = 64;
 
-/// A job and a start may come at once, and a second exchange would undo the first.
+/// A job and a service start may run concurrently, and a second directory exchange would undo the
+/// first.
 static MIGRATION_LOCK: Mutex<()> = Mutex::const_new(());
 
-/// Process for which the volumes are needed.
+/// Kind of process that needs the volumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VolumeUser {
     /// The service, whose old container is about to end.
     Service,
-    /// A task, a job or a command. The old container goes on writing, so no copy can be made yet.
+    /// A task, job or command. The old container keeps writing, so its data cannot be copied yet.
     Auxiliary,
 }
 
-/// Result of providing the volumes.
 #[derive(Debug, Default)]
 pub(crate) struct VolumeSetup {
-    /// Paths whose data is still in the layer of the service's container. Their volumes must not be used yet.
+    /// Paths whose data is still in the layer of the service's container. Their volumes must not be
+    /// used yet.
     pub(crate) waiting: Vec<PathBuf>,
-    /// Volumes that have got their data just now.
+    /// Volumes that this call filled with data.
     pub(crate) filled: Vec<Volume>,
-    /// Volumes with data from an earlier time, at whose paths the service's container has other files.
+    /// Volumes that hold earlier data, while the service's container has different files at the
+    /// same path.
     pub(crate) stale: Vec<Volume>,
 }
 
 impl Container {
-    /// Makes the volumes that are missing, with the data of the containers called `existing`.
+    /// Creates the missing volumes, and fills them from the containers named in `existing`.
     pub(crate) async fn ensure_volumes(
         &self,
         existing: &[String],
@@ -73,7 +76,7 @@ impl Container {
             let volume_dir = ensure_volume_dir(engine, volume).await.map_err(failed)?;
             let holder = existing.iter().min_by_key(|it| it.state.pid == 0);
             if volume_dir.read_dir().map_err(|it| failed(it.to_string()))?.next().is_some() {
-                // So it is if an image without this volume has run in between, as after a rollback.
+                // This happens if an image without this volume ran in between, as after a rollback.
                 let elsewhere = holder.filter(|container| {
                     user == VolumeUser::Service
                         && container.mounts().all(|it| it.destination != volume.path)
@@ -107,7 +110,7 @@ impl Container {
                 _ => false,
             };
             setup.filled.extend(is_filled.then(|| volume.clone()));
-            // A path that the engine has made for an inner volume belongs to root, too.
+            // Root also owns a path that the engine created as the mount point of a nested volume.
             if volume.is_new_path && volume_dir.metadata().is_ok_and(|it| it.uid() == 0) {
                 // The user of the service is known only inside its container.
                 FileAccess::Shared
@@ -119,7 +122,7 @@ impl Container {
     }
 }
 
-/// Returns the directory of a volume, which is made if it is missing.
+/// Returns the volume's directory on the host. Creates the volume if it is missing.
 async fn ensure_volume_dir(
     engine: ContainerEngine,
     Volume { name, .. }: &Volume,
@@ -139,8 +142,9 @@ impl Mount {
 }
 
 impl ContainerInfo {
-    /// Gives the directory of an unnamed volume to the empty one at `volume_dir`, in one step and without a copy. A mount follows its
-    /// directory, so the container goes on writing to the same files, also beside the next one. Returns whether that was still to do.
+    /// Atomically swaps the directory of an anonymous volume with the empty volume at `volume_dir`,
+    /// without copying. A mount follows its directory, so the container keeps writing to the same
+    /// files, even while the next container runs. Returns `false` if the swap was already done.
     fn exchange(&self, mount: &Mount, volume_dir: &Path) -> io::Result<bool> {
         let mounted = mounts::for_process(self.state.pid).unwrap_or_default();
         let volume = volume_dir.parent().and_then(Path::file_name);
@@ -151,14 +155,14 @@ impl ContainerInfo {
         fs::File::open(volume_dir.parent().unwrap_or(volume_dir))?.sync_all().map(|()| true)
     }
 
-    /// Returns whether the container has other files at the path of a volume than its image.
+    /// Returns whether the container's files at the volume's path differ from those of its image.
     async fn has_data(
         &self,
         engine: ContainerEngine,
         Volume { path, .. }: &Volume,
     ) -> Result<bool, String> {
         if self.mount_containing(path).is_some() {
-            // Only the existence of a path is read here, so a link of the container does no harm.
+            // This only tests that the path exists, so a symlink in the container is harmless.
             let inside = path.strip_prefix("/").unwrap_or(path);
             return Ok(Path::new(&format!("/proc/{}/root", self.state.pid))
                 .join(inside)
@@ -169,8 +173,8 @@ impl ContainerInfo {
     }
 }
 
-/// Copies the files of a container into the empty volume at `volume_dir`, where they appear whole or not at all. The engine reads them, so
-/// that no link leads out of the container.
+/// Copies a container's files into the empty volume at `volume_dir`, all or nothing. The engine
+/// reads the files, so that no symlink can lead out of the container.
 async fn copy(
     engine: ContainerEngine,
     from: &ContainerInfo,
@@ -184,7 +188,8 @@ async fn copy(
     let (archive, pipe) = io::pipe().map_err(failed)?;
     let mut tar = tokio::process::Command::new("tar");
     tar.args(["--extract", "--numeric-owner", "--same-permissions", "--directory"]).arg(&staging);
-    // `podman cp` gives all files to the user of the container. An export keeps their owners, but lacks what is in volumes.
+    // `podman cp` makes the container's user the owner of all files. An export keeps the owners,
+    // but omits the contents of volumes.
     let is_in_layer = from
         .mounts()
         .all(|mount| !mount.destination.starts_with(path) && !path.starts_with(&mount.destination));

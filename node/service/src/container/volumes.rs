@@ -1,7 +1,8 @@
-//! Volumes in which the data of a group's containers outlasts a release.
+//! Named volumes, which keep the data of a group's containers across releases.
 //!
-//! A release or an order chooses only the path inside the container. baton derives the name from that path and the group, and the engine
-//! chooses the place on the server. So neither can reach a file of the server, or the data of another group.
+//! A release or an operator command chooses only the path inside the container. baton derives the
+//! volume's name from that path and the group, and the engine chooses the location on the host. So
+//! neither a release nor a command can reach the server's files or another group's data.
 
 use std::path::{Path, PathBuf};
 
@@ -13,39 +14,39 @@ use baton_files::image::ImageSettings;
 use baton_files::image::files::{self, ImageEntry};
 use baton_host::config::ContainerConfig;
 
-/// Volumes of one image. Each takes a few calls of the engine before a start.
+/// Limit per image, because each volume costs a few engine calls before every start.
 const VOLUMES_MAX: usize = 64;
 
-/// Characters of the path that a name shows, and digits of the hash that tells paths apart.
+/// A volume name has this many characters of the path, followed by hash digits that make it unique.
 const SHOWN_CHARS: usize = 40;
 const HASH_DIGITS: usize = 12;
 
-/// Volume that baton names.
+/// Named volume that baton manages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Volume {
     /// Name in the engine.
     pub name: String,
-    /// Place in the container.
+    /// Mount point in the container.
     pub path: PathBuf,
-    /// Whether only `persist` has this path. The image then gives it no owner.
+    /// Whether the path comes from `persist` and is absent from the image, which therefore sets no
+    /// owner for it.
     pub is_new_path: bool,
 }
 
-/// Paths of an image that are meant to outlast a release.
+/// Paths of an image that should outlive a release.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Volumes {
     /// Paths that get a volume.
     pub kept: Vec<Volume>,
-    /// Paths that cannot be one.
+    /// Paths that cannot be mounted as a volume, such as files.
     pub unsupported: Vec<PathBuf>,
 }
 
-/// Returns the beginning of the names of a group's volumes.
 pub fn name_prefix(group: &GroupName) -> String {
     format!("baton-{group}__")
 }
 
-/// Returns the places in a container at which the server mounts something itself.
+/// Returns the container paths at which the server's configuration already mounts something.
 pub(crate) fn configured_mount_points(config: &ContainerConfig) -> Vec<PathBuf> {
     let of_volumes = config.volumes.iter().map(|it| mount_point_of(it));
     of_volumes
@@ -54,7 +55,8 @@ pub(crate) fn configured_mount_points(config: &ContainerConfig) -> Vec<PathBuf> 
         .collect()
 }
 
-/// Returns whether a path of `persist` that the image lacks counts as a file, as shop.db does and conf.d does not.
+/// Guesses whether a `persist` path that is absent from the image is a file: `shop.db` is, and
+/// `conf.d` is not.
 pub(crate) fn looks_like_file(path: &Path) -> bool {
     path.extension().is_some_and(|it| it != "d")
 }
@@ -63,7 +65,7 @@ fn mount_point_of(value: &str) -> &str {
     value.split(':').nth(1).unwrap_or(value)
 }
 
-/// Returns the places that options of `docker run` mount.
+/// Returns the mount points in the given `docker run` arguments.
 pub(crate) fn mount_points_in_args(args: &[String]) -> Vec<PathBuf> {
     let mount_point = |(at, arg): (usize, &String)| {
         let (option, value) = arg.split_once('=').or_else(|| Some((arg, args.get(at + 1)?)))?;
@@ -87,7 +89,8 @@ impl Volume {
         let plain =
             |character: char| if character.is_ascii_alphanumeric() { character } else { '-' };
         let shown = String::from_iter(text.chars().skip(1).take(SHOWN_CHARS).map(plain));
-        // No group has a slash in its name, and each path begins with one.
+        // The hash input is unambiguous: group names contain no slash, and every path starts with
+        // one.
         let hash = blake3::hash(format!("{group}{text}").as_bytes()).to_hex();
         let name = format!(
             "{}{shown}-{}",
@@ -99,8 +102,8 @@ impl Volume {
 }
 
 impl Volumes {
-    /// Finds the volumes of the image in `tree`: each `VOLUME`, and the paths of `persist` in its working directory. The places that are
-    /// `mounted` in another way stay as they are. Blocks.
+    /// Finds the volumes for the image in `tree`: each `VOLUME`, and each `persist` path relative
+    /// to its working directory. Skips the paths that are already `mounted` in another way. Blocks.
     pub(crate) fn for_image(
         group: &GroupName,
         tree: &Path,
@@ -116,7 +119,8 @@ impl Volumes {
             ));
         }
         let named = persist.iter().map(|it| places.in_working_directory(it)).collect_set();
-        // A further volume inside of another one would hide what that has kept so far.
+        // A volume nested in another one would hide the data that the outer one already has at that
+        // path.
         let is_covered = |path: &PathBuf| {
             declared.iter().chain(mounted).any(|it| path.starts_with(it))
                 || named.iter().any(|it| it != path && path.starts_with(it))
@@ -133,7 +137,7 @@ impl Volumes {
             let is_directory = found
                 .get(path)
                 .map_or(!is_new_path || !looks_like_file(path), |it| *it == ImageEntry::Directory);
-            // After a colon, the engine would read options for the mount.
+            // The engine would parse anything after a colon as mount options.
             let is_plain = path.to_str().is_some_and(|text| {
                 !text.contains(|character: char| character == ':' || character.is_control())
             });
@@ -145,12 +149,12 @@ impl Volumes {
         Ok(volumes)
     }
 
-    /// Returns the options for the engine.
     pub(super) fn options(&self) -> impl Iterator<Item = String> {
         self.kept.iter().map(|volume| format!("--volume={}:{}", volume.name, volume.path.display()))
     }
 
-    /// Describes what the service will miss, if the image in `new` replaces that in `old`, which has the volumes `before`. Blocks.
+    /// Returns warnings about files that the service will not see once the image in `new` replaces
+    /// the image in `old`. `before` are the old image's volumes. Blocks.
     pub(crate) fn upgrade_warnings(
         &self,
         before: &Self,
@@ -185,7 +189,8 @@ mod tests {
     use super::*;
     use baton_files::image::{config_file, layer, layer_files};
 
-    /// Returns the files of a release whose image has the file `app/server` and the directory `app/conf.d`.
+    /// Returns the files of a release whose image has the file `app/server` and the directory
+    /// `app/conf.d`.
     fn image(config: &str) -> tempfile::TempDir {
         let (tree, mut archive) = (tempfile::tempdir().unwrap(), tar::Builder::new(Vec::new()));
         std::fs::create_dir(tree.path().join("image")).unwrap();
@@ -228,7 +233,7 @@ mod tests {
         );
     }
 
-    /// A name that changes would leave all data behind.
+    /// Changing the naming scheme would orphan all existing data.
     #[test]
     fn volume_name_is_stable_and_unique_per_group_and_path() {
         let name =

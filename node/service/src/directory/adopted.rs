@@ -1,4 +1,5 @@
-//! Directory of an adopted service. It holds the service's own files until the first deployment, and again after `baton unadopt`.
+//! Takes over and hands back the directory of an adopted service. The directory holds the service's
+//! original files until the first deployment, and plain files again after `baton unadopt`.
 
 use std::fs::Metadata;
 use std::io;
@@ -12,23 +13,26 @@ use super::user_data::{ArchiveKind, ArchivedFiles, displaced_archive_numbers};
 use super::{GroupDirectory, fs_step};
 use baton_files::runnable::SERVICE_FILE;
 
-/// File among the views that exists from the first deployment until `baton unadopt` begins. Without it, the daemon makes no link.
+/// Marker file in the views directory, from the first deployment until `baton unadopt` starts.
+/// Without it, the daemon creates no links.
 const ADOPTED_MARKER: &str = "adopted";
 
 impl GroupDirectory {
-    /// Returns whether the daemon shows the releases of an adopted service here.
+    /// Returns whether the daemon publishes an adopted service's releases here.
     pub fn is_taken_over(&self) -> bool {
         self.views.join(ADOPTED_MARKER).exists()
     }
 
-    /// Returns whether files can move between the directory and its views. A rename cannot leave a file system.
+    /// Returns whether the directory is on the same file system as its views, so that files can be
+    /// renamed between them.
     pub fn can_have_views(&self) -> bool {
         let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
         self.path.parent().and_then(device) == device(&self.path)
     }
 
-    /// Lets the daemon show releases here. `change` has the files of the release that the directory holds, and those of the first
-    /// one to show. What only the former has moves aside, or a web server would go on serving a page that the release has deleted.
+    /// Allows the daemon to publish releases here. `change` holds two trees: the release that the
+    /// directory contains, and the first release to publish. Files that only the old tree has are
+    /// moved aside, or a web server would keep serving pages that the new release deleted.
     pub(crate) fn take_over(&self, change: Option<(&Path, &Path)>) -> io::Result<()> {
         let locked = self.lock()?;
         if let Some(trees) = change {
@@ -46,10 +50,12 @@ impl GroupDirectory {
         locked.views.sync()
     }
 
-    /// Puts plain files in the place of each link, and removes the views. No reader finds a file missing meanwhile.
+    /// Replaces each link with plain files, and removes the views. Readers never see a file
+    /// missing.
     ///
-    /// `renew` gets the files from before the first view, and the owner for new ones. It must make them equal to the release in `tree`.
-    /// So a file that no release has changed comes back with its owner, mode and time. After an error, the same call goes on.
+    /// `renew` receives the files from before the first view, and the owner for new files. It must
+    /// make them match the release in `tree`. That way, a file that no release changed gets back
+    /// its owner, mode and time. After an error, calling this again resumes the work.
     pub fn unadopt(
         &self,
         tree: &Path,

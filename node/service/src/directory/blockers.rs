@@ -1,4 +1,5 @@
-//! Reasons to refuse a switch. They are looked for before a release starts, too.
+//! Checks whether anything blocks a switch to another view. The checks also run before a release
+//! starts.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use super::locked::LockedDirectory;
 use super::{GroupDirectory, LinkMode, NEW, fs_step};
 
 impl GroupDirectory {
-    /// Refuses a release that the directory could not show, or that would hide a mount.
+    /// Fails if the release cannot be published in this directory, or would hide a mount.
     pub(crate) fn check(
         &self,
         release: ReleaseId,
@@ -30,7 +31,8 @@ impl GroupDirectory {
 impl LockedDirectory<'_> {
     pub(super) fn check_switch(&self, tree: &Path, linking: LinkMode) -> io::Result<()> {
         if let Some(view) = self.current() {
-            // `open` would refuse a mount at the view itself, with less to say.
+            // `LockedDirectory::open` would also reject a mount on the view itself, but with a less
+            // helpful message.
             let view = DirHandle::open(&self.views.join(view.name()))?;
             self.reject_mount(view.mount_points()?.first())?;
         }
@@ -73,7 +75,7 @@ impl LockedDirectory<'_> {
         )))
     }
 
-    /// Refuses a file system on which the directory cannot become a link in one step.
+    /// Fails if the file system cannot atomically exchange the directory with a symlink.
     fn check_exchange(&self) -> io::Result<()> {
         self.views.remove_all(NEW)?;
         let new = self.views.create_subdir(Path::new(NEW))?;
@@ -87,7 +89,7 @@ impl LockedDirectory<'_> {
         })
     }
 
-    /// Returns the entries of `here` in whose places the links to `tree` would come.
+    /// Returns the entries of `here` that the links for the release in `tree` would displace.
     fn conflicting_entries(
         &self,
         here: &DirHandle,

@@ -1,4 +1,5 @@
-//! Views that are out of service: keeps what people have written into them, and then deletes the old ones.
+//! Cleans up views that are out of service: archives the files that users wrote into them, and then
+//! deletes the oldest views.
 
 use std::collections::BTreeSet;
 use std::fs::Metadata;
@@ -17,23 +18,27 @@ use super::{CURRENT, GroupDirectory, LOCAL_FILES, NEW, database, fs_step};
 use baton_host::nginx::site_rules::FORMER_VIEW;
 use baton_host::store::sibling_tree;
 
-/// Pause before each try to delete old views, in which other work gets the directory, and the number of tries.
+/// Delay before each attempt to delete old views, so that other work can take the lock, and the
+/// number of attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const TRIES_MAX: usize = 100;
 
-/// Moment of a switch at which the views are tidied.
+/// When the cleanup runs, relative to a switch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum CleanupPhase {
-    /// The new view may need the room of an old one. Only views that go, or may return to service, are looked at.
+    /// The new view may need an old view's disk space. Checks only views that will be deleted or
+    /// may return to service.
     BeforeSwitch,
-    /// The new view is in service, and a person waits. Edits are kept and named, and nothing is deleted.
+    /// The new view is live, and an admin is waiting. Edits are archived and reported, but nothing
+    /// is deleted.
     AfterSwitch,
-    /// Nobody waits any more. Only views that go are looked at.
+    /// Nobody is waiting. Checks only views that will be deleted.
     Background,
 }
 
 impl GroupDirectory {
-    /// Deletes the oldest views on a thread of its own. The next switch takes up what a crash leaves.
+    /// Deletes the oldest views on a background thread. After a crash, the next switch finishes the
+    /// work.
     pub(crate) fn delete_old_later(&self, tree: &Path) {
         let (directory, tree) = (self.clone(), tree.to_owned());
         std::thread::spawn(move || {
@@ -50,7 +55,8 @@ impl GroupDirectory {
         });
     }
 
-    /// Deletes the oldest views. `tree` is that of any release of the service. Returns false if it has given way to other work.
+    /// Deletes the oldest views. `tree` is the tree of any release of the service. Returns `false`
+    /// if other work interrupted it.
     pub(super) fn delete_old(&self, tree: &Path) -> bool {
         if self.current_release().is_some()
             && let Ok(locked) = self.lock_with(Priority::Background)
@@ -64,8 +70,9 @@ impl GroupDirectory {
 }
 
 impl LockedDirectory<'_> {
-    /// Keeps the changes in the views that are out of service, and deletes the oldest ones. The last view of the `next` release
-    /// stays, as that may need its files. A failure is only noted: it must not hold up a switch.
+    /// Archives edits in the views that are out of service, and deletes the oldest views. The
+    /// latest view of the `next` release is kept, because the new view may need its files. A
+    /// failure only adds a note, since it must not block a switch.
     pub(super) fn clean_up(&self, next: View, tree: &Path, phase: CleanupPhase) {
         let count = VIEWS_KEPT - usize::from(phase == CleanupPhase::BeforeSwitch);
         let views = self.list_views().unwrap_or_default();
@@ -95,7 +102,8 @@ impl LockedDirectory<'_> {
             self.warn_on_error(&format!("the earlier copy {} stays", view.number), done);
         }
         self.report_archived(ArchiveKind::Edited, &edited);
-        // While the release in service is shown again, a task of the next one may be using its places.
+        // While the current release is being published again, a task of the next release may be
+        // using its `writable` directories.
         if self.current().is_none_or(|it| it.release != next.release) {
             self.warn_on_error(
                 "the caches of an earlier release stay",
@@ -104,7 +112,8 @@ impl LockedDirectory<'_> {
         }
     }
 
-    /// Keeps the changes in all views, and deletes them with their directory. `tree` is that of any release of the service.
+    /// Archives the edits in all views, and deletes the views directory. `tree` is the tree of any
+    /// release of the service.
     pub(super) fn delete_all(&self, tree: Option<&Path>) -> io::Result<()> {
         let (number, mut edited) = (self.next_number()?, BTreeSet::new());
         [CURRENT, FORMER_VIEW, NEW, NEW_RECORD, LINKING_MARKER]
@@ -120,15 +129,15 @@ impl LockedDirectory<'_> {
         self.report_archived(ArchiveKind::Edited, &edited);
         self.warn_on_error("the caches of an earlier release stay", self.delete_writable(None));
         self.views.remove_all(LOCK)?;
-        // Each of the two goes only if it is empty.
+        // Each directory is removed only if it is empty.
         for path in [&self.directory.views, &self.directory.user_data] {
             let _ = fs_step::remove_dir(&self.parent.join(path.file_name().unwrap_or_default()));
         }
         Ok(())
     }
 
-    /// Gives each entry of a view that baton has not made a second name in the home. Returns the record with them; `None` if nobody
-    /// can tell what baton has made.
+    /// Hard-links each entry that baton did not create into an `edited-N` archive, and returns the
+    /// updated record. Returns `None` if there is no way to tell which entries baton created.
     fn archive_edits(
         &self,
         view: View,
@@ -150,7 +159,7 @@ impl LockedDirectory<'_> {
             self.check_interrupted()?;
             let content = self.hashes.content_with_metadata(entry_path, metadata)?;
             if !self.is_deletable(&record, &path, &content) {
-                // A directory that has become a plain one has the file already.
+                // If the group's directory was converted to a plain one, it already has the file.
                 if self.current().is_some()
                     || !is_same_file(entry_path, &self.directory.path.join(&path))
                 {
@@ -172,7 +181,8 @@ impl LockedDirectory<'_> {
         Ok(Some(record))
     }
 
-    /// Returns the record of a view that an older baton has made, if its release is still in the store.
+    /// Reconstructs the record for a view from an older baton, if its release is still in the
+    /// store.
     fn rebuild_record(&self, view: View, tree: &Path) -> Option<ViewRecord> {
         let tree = DirHandle::open(&sibling_tree(tree, view.release)?).ok()?;
         let mut record = ViewRecord::new(view.name(), self.open(view).ok()?.permissions().ok()?);
@@ -202,7 +212,7 @@ impl LockedDirectory<'_> {
     }
 
     fn delete(&self, view: View, record: &ViewRecord) -> io::Result<()> {
-        // With a record, the rest of an interrupted deletion is known to be incomplete.
+        // Write the record first, so that a partly deleted view is recognized as incomplete.
         if self.record(view).is_none() {
             self.write_record(view, record)?;
         }
@@ -228,7 +238,8 @@ impl LockedDirectory<'_> {
                 fs_step::remove_dir(&entry_path)?;
                 continue;
             }
-            // A cron job may have written since the sweep, so the last name of a file goes only after another look.
+            // A cron job may have written the file since the edits were archived, so read it again
+            // before removing its last hard link.
             let content = if metadata.nlink() == 1 {
                 read_uncached(&entry_path)?
             } else {
@@ -244,9 +255,10 @@ impl LockedDirectory<'_> {
         Ok(())
     }
 
-    /// Makes each file that has replaced a link of `persist` in the view in service the kept file. `sed -i` and many editors do that.
+    /// If a `persist` symlink in the current view was replaced with a file, makes that file the
+    /// persistent one. `sed -i` and many editors replace symlinks this way.
     pub(super) fn absorb_replaced_links(&self, number: u64) {
-        // A database would meet the journal of its predecessor.
+        // Skip databases: the new file would be paired with the old file's journal.
         for persisted in
             self.directory.outermost_persist_paths().filter(|it| !database::is_database(it))
         {
@@ -275,7 +287,7 @@ impl LockedDirectory<'_> {
             return Ok(());
         }
         if !is_same_file(&new, &old) {
-            // Both files have a name at every moment.
+            // Both files stay reachable at every moment.
             let swap =
                 |to: &Path| fs_step::hard_link(&new, to).and_then(|()| fs_step::exchange(to, &old));
             let earlier =

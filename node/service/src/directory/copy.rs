@@ -1,4 +1,5 @@
-//! Entries of a release on their way into a new view. A file that an earlier view has is a hard link to it, and takes no room.
+//! Copies the entries of a release into a new view. A file that an earlier view already has is
+//! hard-linked from there, and takes no extra space.
 
 use std::cell::OnceCell;
 use std::ffi::OsString;
@@ -19,44 +20,43 @@ use super::{LinkMode, NEW, fs_step};
 use baton_files::parallel;
 use baton_files::runnable::SERVICE_FILE;
 
-/// Entries of a release from which on several threads copy its directories.
+/// A release with at least this many entries is copied on several threads.
 pub(super) const PARALLEL_ENTRIES_MIN: usize = 1000;
 
-/// Entries that were put into the new view.
 #[derive(Default)]
 pub(super) struct CopiedEntries {
-    /// Directories below the top, each before its content, with the limits that they are to get.
+    /// Subdirectories, parents first, with the permissions to apply later.
     pub directories: Vec<(PathBuf, DirPermissions)>,
-    /// All other entries, by their keys in a record.
+    /// All entries that are not directories, keyed as in a `ViewRecord`.
     pub files: Vec<(String, EntryContent)>,
 }
 
-/// Earlier view, whose files may be linked.
+/// Earlier view whose files can be hard-linked.
 struct DonorView {
     view: View,
     top: DirHandle,
-    /// Record of the view. It is read when it is first needed, because for 100,000 files it has 10 MB.
+    /// Loaded lazily, because the record of 100,000 files is 10 MB.
     record: OnceLock<Option<ViewRecord>>,
 }
 
-/// Work on one new view.
 struct ViewCopier<'a> {
     locked: &'a LockedDirectory<'a>,
     tree: &'a Path,
-    /// Files that the directory shows now.
+    /// Files that the directory currently serves.
     served: DirHandle,
-    /// Record of these files, if they are a view.
+    /// Record of the served files, if they are a view.
     served_record: Option<ViewRecord>,
     /// Earlier views, the best first.
     donors: Vec<DonorView>,
-    /// Paths of the release that stay out.
     excluded: Vec<PathBuf>,
-    /// Top of the new view. Other users can reach nothing in it before it gets its limits, so plain paths are safe.
+    /// Root of the new view. Other users cannot enter it until it gets its final permissions, so
+    /// plain paths are safe here.
     top: PathBuf,
     should_yield: &'a (dyn Fn() -> bool + Sync),
 }
 
-/// Directory of the new view, with the same one in the other views. Those are opened when they are first needed.
+/// One directory of the new view, with its counterparts in the other views. The donors' directories
+/// are opened lazily.
 struct TargetDir<'a> {
     new: DirHandle,
     path: &'a Path,
@@ -64,7 +64,6 @@ struct TargetDir<'a> {
     donors: Vec<(&'a DonorView, OnceCell<Option<DirHandle>>)>,
 }
 
-/// Entry of the release.
 struct ReleaseEntry {
     entry: DirEntry,
     name: OsString,
@@ -76,8 +75,8 @@ struct ReleaseEntry {
 }
 
 impl LockedDirectory<'_> {
-    /// Gives the view `new` the entries of a release, and no others. Keeps those that it has already. Once `should_yield` is true,
-    /// it leaves the rest undone.
+    /// Makes the view `new` contain exactly the entries of a release, reusing any that it already
+    /// has. Stops early once `should_yield` returns true.
     pub(super) fn copy_release(
         &self,
         release: ReleaseId,
@@ -85,7 +84,7 @@ impl LockedDirectory<'_> {
         linking: LinkMode,
         should_yield: &(dyn Fn() -> bool + Sync),
     ) -> io::Result<CopiedEntries> {
-        // The view in service comes first, because its files have the right time already.
+        // Prefer the current view, because its files already have the right modification time.
         let (mut earlier, current) = (self.list_views()?, self.current());
         earlier.sort_by_key(|it| Some(*it) == current);
         let donor =
@@ -131,7 +130,7 @@ impl LockedDirectory<'_> {
 }
 
 impl ViewCopier<'_> {
-    /// Copies the entries of one directory, without their content.
+    /// Copies the entries of one directory, without recursing.
     fn copy_dir(&self, path: &Path) -> io::Result<CopiedEntries> {
         let donors = self.donors.iter().map(|it| (it, OnceCell::new())).collect();
         let new = DirHandle::open(&self.top.join(path))?;
@@ -190,7 +189,8 @@ impl ViewCopier<'_> {
         Ok(())
     }
 
-    /// Returns the facts of the entry that the draft has for an original, if it is still right. Removes a wrong one.
+    /// Returns the metadata of the draft's entry if it still matches `original`. Removes an entry
+    /// that does not match.
     fn reuse_drafted(
         &self,
         folder: &TargetDir<'_>,
@@ -208,7 +208,8 @@ impl ViewCopier<'_> {
         Ok(kept)
     }
 
-    /// Returns the content of an entry of the release. For a small file, the hash of its only chunk tells it.
+    /// Returns the content of a release entry. A single-chunk file is not read, because its hash is
+    /// the chunk's hash.
     fn content(
         &self,
         ReleaseEntry { entry, path, metadata: facts, .. }: &ReleaseEntry,
@@ -225,7 +226,8 @@ impl ViewCopier<'_> {
         }
     }
 
-    /// Returns the facts of the entry at `entry_path`, if it equals the `original` in the release. A directory has no `content`.
+    /// Returns the metadata of the entry at `entry_path` if it equals `original`. `content` is
+    /// `None` for a directory.
     fn metadata_if_equal(
         &self,
         entry_path: &Path,
@@ -243,8 +245,8 @@ impl ViewCopier<'_> {
         Ok(is_same.then_some(found))
     }
 
-    /// Links the file that is in service at the path of an original, if it equals that. It then has the right time, too.
-    /// Unchanged files take this way, which spares them the search of [`Self::add_file`].
+    /// Hard-links the currently served file if it equals `original`, which also preserves its
+    /// modification time. This fast path spares unchanged files the search in [`Self::add_file`].
     fn link_served(
         &self,
         folder: &TargetDir<'_>,
@@ -263,7 +265,8 @@ impl ViewCopier<'_> {
         if !is_linked {
             return Ok(false);
         }
-        // The link is examined and not its source, which the owner of the view could replace in between.
+        // Check the new link, not its source, because the view's owner could replace the source in
+        // between.
         let is_same = new.open_file(name).and_then(|file| {
             let found = file.metadata()?;
             Ok(owner_mode_size(&found) == owner_mode_size(&original.metadata)
@@ -275,7 +278,7 @@ impl ViewCopier<'_> {
         }
     }
 
-    /// Links or copies a file of the release, and returns the facts of the new entry.
+    /// Hard-links or copies a file of the release, and returns the new entry's metadata.
     fn add_file(
         &self,
         folder: &TargetDir<'_>,
@@ -284,7 +287,7 @@ impl ViewCopier<'_> {
     ) -> io::Result<Metadata> {
         let (found, to) = (&original.metadata, &folder.new.join(&original.name));
         for donor in self.donors_of(folder, original, content) {
-            // The donor may have been replaced since the look at it.
+            // The donor file may have been replaced since it was checked.
             if fs_step::hard_link(&donor, to).is_ok() {
                 match self.metadata_if_equal(to, found, Some(content))? {
                     Some(linked) => return Ok(linked),
@@ -308,14 +311,15 @@ impl ViewCopier<'_> {
             let entry_path =
                 opened.get_or_init(|| donor.top.open_subdir(folder.path).ok()).as_ref()?.join(name);
             self.metadata_if_equal(&entry_path, facts, Some(content)).ok()??;
-            // A person's edit may equal the release. It must not share its inode with a view that can be written again.
+            // A file edited by hand may happen to equal the release. It must not share its inode
+            // with a view that can be written again.
             let record = donor.record.get_or_init(|| self.locked.record(donor.view));
             record.as_ref().is_none_or(|it| it.is_from_release(path, content)).then_some(entry_path)
         })
     }
 }
 
-/// Returns what a copy has in common with its original, besides the content.
+/// Returns the metadata that a copy must share with its original.
 fn owner_mode_size(entry: &Metadata) -> (u32, u32, u64) {
     (entry.uid(), entry.mode(), entry.len())
 }

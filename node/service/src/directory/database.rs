@@ -1,6 +1,9 @@
-//! SQLite databases in `persist`. SQLite makes its journal beside the real file, so each gets a directory of its own:
-//! `db.sqlite3` becomes a link to `db.sqlite3.d/db.sqlite3`. The service can then write neither the directory around it, nor a
-//! link in the place of another path that systemd mounts.
+//! Gives each SQLite database in `persist` its own directory: `db.sqlite3` becomes a symlink to
+//! `db.sqlite3.d/db.sqlite3`.
+//!
+//! SQLite creates its journal next to the real file. With this layout, the service needs no write
+//! access to the parent directory, where it could replace another path that systemd mounts with a
+//! symlink.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -17,20 +20,19 @@ use super::{GroupDirectory, fs_step};
 pub(super) use baton_files::paths::is_database;
 use baton_host::user::Owner;
 
-/// Endings that SQLite adds for the files beside a database.
+/// Suffixes of the files that SQLite creates next to a database.
 const JOURNAL_SUFFIXES: [&str; 3] = ["-journal", "-wal", "-shm"];
 
-/// Ending of the directory of a database.
 const DIRECTORY_SUFFIX: &str = ".d";
 
-/// Bits that commit f9360787 added to the mode of the directory around a database.
+/// Mode bits that older versions of baton set on a database's parent directory.
 const LEGACY_SHARED_BITS: u32 = 0o1070;
 
 fn with_suffix(name: impl AsRef<OsStr>, suffix: &str) -> OsString {
     OsString::from_iter([name.as_ref(), suffix.as_ref()])
 }
 
-/// Returns whether `name` is that of a kept file, of its journal, or of its directory.
+/// Returns whether `name` is the file `persisted` itself, one of its journals, or its directory.
 pub(super) fn belongs_to(name: &OsStr, persisted: &OsStr) -> bool {
     ["", DIRECTORY_SUFFIX]
         .iter()
@@ -38,19 +40,18 @@ pub(super) fn belongs_to(name: &OsStr, persisted: &OsStr) -> bool {
         .any(|suffix| with_suffix(persisted, suffix) == name)
 }
 
-/// Returns the directory of a database.
 pub(super) fn directory_of(persisted: &Path) -> PathBuf {
     with_suffix(persisted, DIRECTORY_SUFFIX).into()
 }
 
-/// Returns the target of the link that stands in the place of a database.
+/// Returns the target of the symlink that replaces a database.
 pub(super) fn link_target(persisted: &Path) -> PathBuf {
     let name = Path::new(persisted.file_name().unwrap_or_default());
     directory_of(name).join(name)
 }
 
 impl GroupDirectory {
-    /// Returns the databases in `persist` whose journals would lie outside of it.
+    /// Returns the databases in `persist` whose journals would be outside every `persist` path.
     pub(super) fn databases(&self) -> impl Iterator<Item = &PathBuf> {
         self.outermost_persist_paths().filter(|persisted| {
             is_database(persisted) && !self.local_files().join(persisted).is_dir()
@@ -62,11 +63,12 @@ impl GroupDirectory {
             .is_ok_and(|target| target == link_target(persisted))
     }
 
-    /// Gives each database a directory of its own. Returns those that a process has open, which cannot move. `owner` is the service's user.
+    /// Gives each database its own directory. Returns the databases that cannot move, because a
+    /// process has them open. `owner` is the service's user.
     pub(crate) fn separate_databases(&self, owner: Option<Owner>) -> Result<Vec<PathBuf>, String> {
         let mut in_use = Vec::new();
         for persisted in self.databases() {
-            // A link of the administrator leads to a place that is not baton's business.
+            // A symlink created by the admin points somewhere that baton must leave alone.
             if !self.local_files().join(persisted).symlink_metadata().is_ok_and(|it| it.is_file()) {
                 continue;
             }
@@ -85,7 +87,8 @@ impl GroupDirectory {
                     in_use.push(persisted.clone());
                     continue;
                 }
-                // It works in its old place, too, and a full disk must not hold up a rollback.
+                // Only warn: the database also works where it is, and a full disk must not block a
+                // rollback.
                 Err(error) => {
                     self.notes
                         .add(format!("{} gets no directory of its own: {error}", link.display()));
@@ -107,7 +110,7 @@ impl GroupDirectory {
         Ok(in_use)
     }
 
-    /// Says that these databases keep their old place.
+    /// Warns that these databases could not be moved.
     pub(crate) fn report_in_use(&self, databases: &[PathBuf]) {
         for persisted in databases {
             self.notes.add(format!(
@@ -117,7 +120,8 @@ impl GroupDirectory {
         }
     }
 
-    /// Takes back the right to write beside a database, which commit f9360787 gave to the service's group.
+    /// Revokes the write access to a database's parent directory that older versions of baton gave
+    /// to the service's group.
     fn revoke_parent_write(&self, persisted: &Path, owner: Owner) -> io::Result<()> {
         let parent = DirHandle::open_checked(
             &self.local_files().join(persisted.parent().unwrap_or(persisted)),
@@ -133,8 +137,9 @@ impl GroupDirectory {
     }
 }
 
-/// Moves a database of `parent` into a directory of its own, unless a process has it open: that would go on with its old journal.
-/// No process knows of a database that `is_new`.
+/// Moves a database in `parent` into its own directory. Returns `false` if a process has it open,
+/// because that process would keep using the old journal. `is_new` skips this check for a database
+/// that was just created.
 pub(super) fn move_to_own_directory(
     parent: &DirHandle,
     persisted: &Path,
@@ -158,7 +163,8 @@ pub(super) fn move_to_own_directory(
         };
         database_dir.names().is_ok_and(|names| names.iter().all(is_left_over))
     };
-    // A backup may have been restored over the link. The earlier database then stays beside it.
+    // A backup may have been restored over the symlink. Keep the earlier database under another
+    // name.
     if dir_path.symlink_metadata().is_ok()
         && !DirHandle::open(&dir_path).is_ok_and(|it| is_unused(&it))
     {
@@ -170,11 +176,12 @@ pub(super) fn move_to_own_directory(
     make_directory(&dir_path, 0o700)?;
     let database_dir = DirHandle::open(&dir_path)?;
     let new = database_dir.join(name);
-    // Its owner may have put another directory there meanwhile, which root must not give away.
+    // The parent's owner may have swapped in another directory meanwhile, and root must not change
+    // that one's owner.
     if !is_unused(&database_dir) {
         return Err(io::ErrorKind::DirectoryNotEmpty.into());
     }
-    // Whoever can read or write the file can do so in its directory.
+    // Give the directory the same read and write access as the file.
     let mode = found.mode() & 0o664 | (found.mode() & 0o444) >> 2;
     database_dir
         .set_permissions(DirPermissions { mode, ..DirPermissions::from_metadata(&found) })?;

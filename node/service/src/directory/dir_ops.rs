@@ -1,4 +1,5 @@
-//! Changes below an open directory. Each is a [`fs_step`], after which the daemon may be killed.
+//! File system changes relative to an open directory handle. Each change is one [`fs_step`], and
+//! the daemon may be killed after any of them.
 
 use std::ffi::OsStr;
 use std::fs::Permissions;
@@ -12,32 +13,34 @@ use rustix::process::geteuid;
 
 use super::fs_step;
 
-/// Changes below an [`DirHandle`].
+/// Operations that modify the contents of an [`DirHandle`].
 pub(crate) trait DirOps: Sized {
-    /// Like [`DirHandle::open_checked`], and makes what is missing. Everybody may read that, whatever the daemon's umask is.
+    /// Like [`DirHandle::open_checked`], but creates missing directories. They are world-readable,
+    /// whatever the daemon's umask is.
     fn open_or_create(path: &Path) -> io::Result<Self>;
 
-    /// Like [`Self::open_or_create`], from this directory.
+    /// Like [`Self::open_or_create`], relative to this directory.
     fn follow_or_create(&self, below: &Path) -> io::Result<Self>;
 
-    /// Like [`DirHandle::open_subdir`], and makes what is missing.
+    /// Like [`DirHandle::open_subdir`], but creates missing directories.
     fn create_subdir(&self, path: &Path) -> io::Result<Self>;
 
-    /// Opens an entry into which only the daemon can write, and makes it first if necessary. `full_path` is its full path.
+    /// Opens or creates a subdirectory, and fails if anyone but the daemon can write to it.
+    /// `full_path` is its full path, for error messages.
     fn protected_subdir(&self, full_path: &Path, mode: u32) -> io::Result<Self>;
 
-    /// Gives an entry of another directory the same name here.
+    /// Hard-links an entry of `other` into this directory, under the same name.
     fn link_from(&self, other: &Self, name: &OsStr) -> io::Result<()>;
 
-    /// Removes an entry that is no directory.
+    /// Removes an entry that is not a directory.
     fn unlink(&self, name: &OsStr) -> io::Result<()>;
 
     fn set_permissions(&self, limits: DirPermissions) -> io::Result<()>;
 
-    /// Removes an entry that the daemon has made, with all that is in it. Fails at a mount.
+    /// Recursively removes an entry that the daemon created, if it exists. Fails at a mount point.
     fn remove_all(&self, name: impl AsRef<Path>) -> io::Result<()>;
 
-    /// Syncs the file system of the directory. A sync of each file would take far longer.
+    /// Syncs the whole file system, which is far faster than syncing each file.
     fn sync(&self) -> io::Result<()>;
 }
 
@@ -96,12 +99,13 @@ impl DirOps for DirHandle {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // Tests make thousands of switches, on the file system of a whole machine.
+        // Tests perform thousands of switches, on a file system that the whole machine shares.
         if cfg!(test) { Ok(()) } else { baton_host::kernel::sync_file_system(self.file()) }
     }
 }
 
-/// Makes a directory with exactly this mode, unless its name is taken. `path` leads through an anchor.
+/// Creates a directory with exactly this mode, unless the name exists. `path` must come from a
+/// directory handle.
 pub(super) fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     if path.symlink_metadata().is_ok() {
         return Ok(());

@@ -1,7 +1,9 @@
-//! Copy that is made while other servers take their turn, so that a switch has little left to do.
+//! Builds the next view ahead of time, while other servers are being deployed, so that the switch
+//! has little left to do.
 //!
-//! A *draft* is the unfinished view `new`. The switch compares each of its entries with the release again, and reads only the
-//! files whose ctime has changed. So a draft that is stale, incomplete or gone costs time, and nothing else.
+//! A *draft* is the unfinished view `new`. The switch compares each of its entries with the release
+//! again, and reads only the files whose ctime changed. So a stale, incomplete or missing draft
+//! costs only time.
 
 use std::io;
 use std::path::Path;
@@ -22,12 +24,11 @@ pub(crate) struct ViewDraft(Arc<DraftState>);
 
 #[derive(Debug, Default)]
 struct DraftState {
-    /// Release of the draft.
     release: Mutex<Option<ReleaseId>>,
-    /// Hashes of the files of all views, which outlast a switch.
+    /// Hashes of the files in all views, kept across switches.
     hash_cache: OnceLock<Arc<HashCache>>,
     whole_hashes: FileHashCache,
-    /// Number of threads that wait for the directory.
+    /// Number of threads that wait for the directory's lock.
     waiting: AtomicUsize,
 }
 
@@ -44,12 +45,12 @@ impl ViewDraft {
         &self.0.whole_hashes
     }
 
-    /// Returns whether another thread waits for the directory.
     pub(super) fn has_waiters(&self) -> bool {
         self.0.waiting.load(Ordering::Relaxed) > 0
     }
 
-    /// Waits for the directory. The work on a draft or an old view ends for that, because a service that has crashed may need the directory to start.
+    /// Runs `wait` while asking background work (drafting, deleting old views) to release the
+    /// directory's lock. A crashed service may need the directory to restart.
     pub(super) fn with_priority<T>(&self, wait: impl FnOnce() -> T) -> T {
         self.0.waiting.fetch_add(1, Ordering::Relaxed);
         let result = wait();
@@ -59,7 +60,7 @@ impl ViewDraft {
 }
 
 impl GroupDirectory {
-    /// Drafts the view of a release, if the directory shows another one and the disk has room to spare.
+    /// Builds a draft of `release`, if another release is current and the disk has space to spare.
     pub(crate) fn prepare_draft(
         &self,
         release: ReleaseId,
@@ -76,7 +77,7 @@ impl GroupDirectory {
             return locked.views.remove_all(NEW).and(Err(error));
         }
         self.draft.replace(Some(release));
-        // This leaves less to the sync of the switch, and needs no lock.
+        // Syncing here shortens the sync during the switch, and needs no lock.
         let views = locked.views.open_subdir(Path::new(""))?;
         drop(locked);
         views.sync()
@@ -84,7 +85,7 @@ impl GroupDirectory {
 }
 
 impl LockedDirectory<'_> {
-    /// Goes on from the draft of a release, or removes whatever else has that place.
+    /// Keeps the draft if it belongs to `release`. Otherwise removes whatever is at `new`.
     pub(super) fn resume_draft(&self, release: ReleaseId) -> io::Result<()> {
         let is_there = self.views.join(NEW).symlink_metadata().is_ok_and(|it| it.is_dir());
         let is_drafted = self.directory.draft.replace(None) == Some(release) && is_there;

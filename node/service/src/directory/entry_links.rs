@@ -1,4 +1,5 @@
-//! Links in the directory of a process. Each leads through the link `current`, so that all of them switch at once.
+//! Implements `LinkMode::Entries`, for releases that run a process: each entry of the directory is
+//! a symlink. All of them go through the link `current`, so they switch at once.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -10,13 +11,14 @@ use super::locked::LockedDirectory;
 use super::user_data::{ArchiveKind, ArchivedFiles};
 use super::{CURRENT, fs_step};
 
-/// Links that the directory is to have.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DesiredLinks {
     None,
-    /// A link for each entry of the view whose place is free. Outside of a switch, a file that a person has put there stays.
+    /// A link for each entry of the view whose name is free. Outside a switch, a file that an admin
+    /// put there is left alone.
     Missing,
-    /// A link for each entry of the view. Files in their places move into the home, with this number.
+    /// A link for each entry of the view. Files in the way move to the user data directory, under
+    /// this switch number.
     All(u64),
 }
 
@@ -33,7 +35,7 @@ impl LockedDirectory<'_> {
         linked
     }
 
-    /// Removes all these links.
+    /// Removes all links into the view.
     pub(super) fn unlink_entries(&self) -> io::Result<()> {
         self.update_links(
             &self.open_local_files()?,
@@ -43,7 +45,8 @@ impl LockedDirectory<'_> {
         )
     }
 
-    /// Removes a link on the way to `persisted`. Through it, the server's own file would be made in a view, and vanish with that.
+    /// Removes a view link at `persisted` or at one of its ancestors. Otherwise the persistent file
+    /// would be created inside a view, and deleted with it.
     pub(super) fn unlink_ancestor(&self, persisted: &Path) -> io::Result<()> {
         let mut here = self.open_local_files()?;
         for name in persisted {
@@ -56,7 +59,7 @@ impl LockedDirectory<'_> {
         Ok(())
     }
 
-    /// Renews the links in `here`, which is `parent` below the directory.
+    /// Updates the links in `here`, whose path relative to the directory is `parent`.
     fn update_links(
         &self,
         here: &DirHandle,
@@ -66,7 +69,8 @@ impl LockedDirectory<'_> {
     ) -> io::Result<()> {
         let directory = self.directory;
         let view = directory.views.join(CURRENT).join(parent);
-        // The view may be older than a change of `persist`. No link of a release is absolute, so each such link was made for that.
+        // `persist` may have changed since the view was built. Releases contain no absolute
+        // symlinks, so an absolute one marks a `persist` path.
         let is_persisted = |name: &OsStr| {
             directory.persist.contains(&parent.join(name))
                 || fs::read_link(view.join(name)).is_ok_and(|target| target.is_absolute())
@@ -84,7 +88,8 @@ impl LockedDirectory<'_> {
             } else if directory.is_parent_of_persisted(&path)
                 || directory.contains_view_link(&entry_path)
             {
-                // Behind a link of the administrator, such as one to shared uploads, nothing belongs to this release.
+                // Do not follow an admin's symlink, such as one to shared uploads: nothing behind
+                // it belongs to this release.
                 if entry_path.symlink_metadata()?.is_dir() {
                     self.update_links(&DirHandle::open(&entry_path)?, &path, desired, moved)?;
                 }
@@ -92,7 +97,7 @@ impl LockedDirectory<'_> {
                 self.move_aside(here, &path, number, moved)?;
             }
         }
-        // The release may lack a directory that holds kept files.
+        // The release may lack a directory that holds persistent files.
         for entry in
             fs::read_dir(&view).into_iter().flatten().filter(|_| desired != DesiredLinks::None)
         {

@@ -1,4 +1,5 @@
-//! Single changes of the file system. Each takes a [step](fault_point) first, at which a test can let it fail.
+//! Single file system changes. Each one first calls [`fault_point`], where tests can inject a
+//! failure.
 
 use baton_files::access::{self, FileAccess};
 use std::fs::{self};
@@ -11,7 +12,7 @@ use rustix::io::Errno;
 #[cfg(test)]
 pub(super) use super::tests::faults::fault_point;
 
-/// Marks a change of the file system.
+/// Does nothing outside tests.
 #[cfg(not(test))]
 pub(super) fn fault_point() -> io::Result<()> {
     Ok(())
@@ -42,17 +43,17 @@ pub(super) fn replace(from: &Path, to: &Path) -> io::Result<()> {
     fault_point().and_then(|()| fs::rename(from, to))
 }
 
-/// Renames an entry, and fails if `to` exists.
+/// Renames an entry. Fails if `to` exists.
 pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fault_point()?;
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-        // NFS takes no flags.
+        // NFS does not support rename flags.
         Err(Errno::INVAL) if to.symlink_metadata().is_err() => fs::rename(from, to),
         renamed => Ok(renamed?),
     }
 }
 
-/// Lets two entries change places. No reader finds either path missing meanwhile.
+/// Swaps two entries atomically, so that readers never see either path missing.
 pub(super) fn exchange(a: &Path, b: &Path) -> io::Result<()> {
     fault_point().and_then(|()| Ok(renameat_with(CWD, a, CWD, b, RenameFlags::EXCHANGE)?))
 }

@@ -1,4 +1,5 @@
-//! A group's directory while baton works on it. Every path begins at an anchor.
+//! A group's directory, locked and opened for changes. All paths are resolved through directory
+//! handles, so that other users cannot redirect root's writes.
 
 use std::fs;
 use std::io;
@@ -13,13 +14,13 @@ use super::record::{ContentHasher, ViewRecord};
 use super::{CURRENT, GroupDirectory, fs_step};
 use baton_files::access::FileAccess;
 
-/// Name under which a record is written, before it gets its place.
+/// Temporary name of a record, before it is renamed into place.
 pub(super) const NEW_RECORD: &str = "new.record";
 
-/// File that is locked during the work. Any user could lock the directory itself, and so hold up a rollback.
+/// Lock file. Any user could lock the directory itself, and so block a rollback.
 pub(super) const LOCK: &str = "lock";
 
-/// Open directory of a group, with its views.
+/// A group's directory and its views. Holds the lock until it is dropped.
 pub(super) struct LockedDirectory<'a> {
     pub(super) directory: &'a GroupDirectory,
     pub(super) parent: DirHandle,
@@ -29,14 +30,14 @@ pub(super) struct LockedDirectory<'a> {
     _lock: fs::File,
 }
 
-/// Whether anybody waits for some work on the directory.
+/// Background work releases the lock when foreground work waits for it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Priority {
     Foreground,
     Background,
 }
 
-/// Copy of a release among the views.
+/// Identifies one copy of a release in the views directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct View {
     pub(super) number: u64,
@@ -68,12 +69,13 @@ impl View {
 }
 
 impl GroupDirectory {
-    /// Opens the directory, and makes that of the views if necessary. Waits while a task or a command has it open.
+    /// Locks the directory, and creates the views directory if needed. Waits while a task or a
+    /// command holds the lock.
     pub(super) fn lock(&self) -> io::Result<LockedDirectory<'_>> {
         self.lock_with(Priority::Foreground)
     }
 
-    /// Like [`Self::lock`]. Work in the background interrupts no other.
+    /// Like [`Self::lock`]. Background work does not interrupt other work.
     pub(super) fn lock_with(&self, priority: Priority) -> io::Result<LockedDirectory<'_>> {
         let parent = DirHandle::open_or_create(self.path.parent().unwrap_or(&self.path))?;
         let views = parent.protected_subdir(&self.views, 0o755)?;
@@ -88,7 +90,7 @@ impl GroupDirectory {
 }
 
 impl LockedDirectory<'_> {
-    /// Fails if this is work in the background, and other work waits.
+    /// Fails with `Interrupted` if this is background work and foreground work is waiting.
     pub(super) fn check_interrupted(&self) -> io::Result<()> {
         match self.priority == Priority::Background && self.directory.draft.has_waiters() {
             true => Err(io::ErrorKind::Interrupted.into()),
@@ -96,12 +98,11 @@ impl LockedDirectory<'_> {
         }
     }
 
-    /// Returns the place of the directory itself, which may be a link.
+    /// Returns the path of the group's directory itself, which may be a symlink.
     pub(super) fn path(&self) -> PathBuf {
         self.parent.join(self.directory.path.file_name().unwrap_or_default())
     }
 
-    /// Opens the directory with the server's own files.
     pub(super) fn open_local_files(&self) -> io::Result<DirHandle> {
         DirHandle::open_checked(&self.directory.local_files())
     }
@@ -114,7 +115,7 @@ impl LockedDirectory<'_> {
         Ok(views)
     }
 
-    /// Returns the view in service, unless somebody has deleted it.
+    /// Returns the current view, unless somebody deleted it.
     pub(super) fn current(&self) -> Option<View> {
         let name = fs::read_link(self.views.join(CURRENT)).ok()?;
         View::parse(name.to_str()?).filter(|it| self.views.join(it.name()).is_dir())
@@ -129,12 +130,12 @@ impl LockedDirectory<'_> {
         self.views.open_subdir(Path::new(&view.name()))
     }
 
-    /// Returns the record of a view. An older baton has written none.
+    /// Returns `None` for a view from an older baton, which wrote no records.
     pub(super) fn record(&self, view: View) -> Option<ViewRecord> {
         view.record(&self.views)
     }
 
-    /// Replaces the record of a view. It names the files of the release, so only the daemon may read it.
+    /// Replaces a view's record. It lists the release's files, so only the daemon may read it.
     pub(super) fn write_record(&self, view: View, record: &ViewRecord) -> io::Result<()> {
         let (new, bytes) = (self.views.join(NEW_RECORD), serde_json::to_vec(record)?);
         fs_step::fault_point()?;
@@ -148,7 +149,7 @@ impl LockedDirectory<'_> {
         self.directory.notes.add(note);
     }
 
-    /// Notes the failure of work that a switch can do without.
+    /// Adds a note if a step failed that the switch can do without.
     pub(super) fn warn_on_error(&self, what: &str, result: io::Result<()>) {
         if let Err(error) = result {
             self.note(format!("{}: {what}: {error}", self.directory.path.display()));

@@ -1,27 +1,34 @@
-//! The group's `directory`, at which every program of the server sees the release in service: nginx, cron and a shell.
+//! Publishes the current release at the group's `directory`, where nginx, cron and shells read it.
 //!
-//! They see a *view*: a copy of the release without its `baton.toml`, with links in the places of `persist`. For `/srv/shop`:
+//! They see a *view*: a copy of the release without its `baton.toml`, in which each `persist` path
+//! is a symlink. A *switch* atomically replaces one view with the next. The *local files* are the
+//! ones that belong to the server and not to a release, such as uploads. The layout for
+//! `/srv/shop`:
 //!
 //! ```text
-//! /srv/.shop.baton/7-<release>/     a view; the number grows with each switch
-//! /srv/.shop.baton/7.record         what baton has put into that view
-//! /srv/.shop.baton/7.link           a spare link to it, for a way back without room
-//! /srv/.shop.baton/writable-<release>/  the paths of `writable`, for a release of files
-//! /srv/.shop.baton/current          link to the view in service, replaced in one step
-//! /srv/.shop.baton/former           link to the view before it, for some seconds after a switch
-//! /srv/.shop.baton/own              leads to the paths of `persist`, while /srv/shop is a link
-//! /srv/shop.baton-data/files/       these paths
-//! /srv/shop.baton-data/before-7/    files that have made way for a release
-//! /srv/shop.baton-data/edited-7/    files that somebody had written into a view
+//! /srv/.shop.baton/7-<release>/         a view; the number grows with each switch
+//! /srv/.shop.baton/7.record             what baton put into that view
+//! /srv/.shop.baton/7.link               spare link to it, for a rollback on a full disk
+//! /srv/.shop.baton/writable-<release>/  the `writable` paths of a files-only release
+//! /srv/.shop.baton/current              link to the current view, replaced atomically
+//! /srv/.shop.baton/former               link to the previous view, briefly after a switch
+//! /srv/.shop.baton/own                  leads to the local files while /srv/shop is a link
+//! /srv/shop.baton-data/                 the user data directory
+//! /srv/shop.baton-data/files/           the `persist` paths
+//! /srv/shop.baton-data/before-7/        files that a release displaced
+//! /srv/shop.baton-data/edited-7/        files that somebody wrote into a view
 //! ```
 //!
-//! baton deletes only what a record names, if it is unchanged, and never across a mount.
+//! baton deletes a file only if a record lists it and it is unchanged, and never crosses a mount.
 //!
-//! * `switch`: from one view to the next; `obstacles`: what forbids that; `view`, `copy`: make the copy; `draft`: makes it ahead; `record`, `sweep`: what may be deleted; `scrub`: finds corruption
-//! * `whole`: the directory as a link; `former`: the files of old pages; `entries`: links in the directory of a process
-//! * `home`: the place of users' files; [`persist`], [`database`]: files that belong to the server; `writable`: caches of one release
-//! * `adopted`, `removal`: the ways back to plain files
-//! * `anchor`, `site`: directories that other users cannot swap while root writes into them; `step`: single changes; `notes`
+//! - Switching: `switch`, `obstacles`
+//! - Building a view: `view`, `copy`, `draft`
+//! - Cleaning up and verifying views: `record`, `sweep`, `scrub`
+//! - Linking the directory to a view: `whole`, `entries`, `former`
+//! - Files that are not part of a release: `home`, [`persist`], [`database`], `writable`
+//! - Going back to a plain directory: `adopted`, `removal`
+//! - File operations as root that other users cannot redirect: `anchor`, `site`, `step`
+//! - Messages for the admin: `notes`
 
 mod adopted;
 mod blockers;
@@ -63,37 +70,41 @@ pub use notes::DeployNotes;
 const CURRENT: &str = "current";
 const LOCAL_FILES: &str = "own";
 
-/// Name under which a link or a view is made, before it gets its place.
+/// Temporary name of a link or view, before it is renamed into place.
 const NEW: &str = "new";
 
-/// Way from the directory to the view in service.
+/// How the directory points to the current view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LinkMode {
-    /// The directory is a link. Its real path then differs for each release, by which PHP's caches tell them apart.
+    /// The directory itself is a symlink. Its real path then differs per release, which lets PHP's
+    /// caches tell releases apart.
     Whole,
-    /// Each entry of the directory is a link. The directory stays a place at which a process can mount its own release.
+    /// Each entry is a symlink. The directory stays a real directory, so a process can mount its
+    /// own release over it.
     Entries,
 }
 
-/// Directory of a group on this server. All functions block.
+/// A group's `directory` on this server. All methods block.
 #[derive(Clone, Debug)]
 pub struct GroupDirectory {
     path: PathBuf,
-    /// Directory of the views, beside `path`, because a rename cannot leave its file system.
+    /// Holds the views. It is a sibling of `path`, because a rename cannot cross file systems.
     views: PathBuf,
-    /// Directory of the users' files that are not at `path` itself, beside it for the same reason.
+    /// Holds the user files that are not in `path` itself. Also a sibling of `path`, for the same
+    /// reason.
     user_data: PathBuf,
     persist: Vec<PathBuf>,
-    /// Directories of the release that is to be shown, in which the static files from before baton stay.
+    /// Asset directories of the release to publish. Static files that predate baton stay available
+    /// in them.
     assets: Vec<PathBuf>,
-    /// Manifest of that release.
+    /// Manifest of the release to publish.
     manifest: Option<Arc<Manifest>>,
     draft: ViewDraft,
     notes: DeployNotes,
 }
 
 impl GroupDirectory {
-    /// Returns the directory at `path`, in which the paths of `persist` outlast a release.
+    /// The paths in `persist` are relative to `path`, and outlive a release.
     pub fn new(path: &Path, persist: &[PathBuf]) -> Self {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         Self {
@@ -108,72 +119,72 @@ impl GroupDirectory {
         }
     }
 
-    /// Lets the directory add to these notes.
+    /// Collects messages for the admin in `notes`.
     pub fn with_notes(self, notes: &DeployNotes) -> Self {
         Self { notes: notes.clone(), ..self }
     }
 
-    /// Lets the directory leave a draft here, and take it up again.
+    /// Shares `draft`, so that a later switch can resume a view that was built ahead of time.
     pub(crate) fn with_draft(self, draft: &ViewDraft) -> Self {
         Self { draft: draft.clone(), ..self }
     }
 
-    /// Names the directories with static files of the release that is to be shown.
     pub(crate) fn with_assets(self, assets: &[SafePath]) -> Self {
         Self { assets: assets.iter().map(|it| it.as_str().into()).collect(), ..self }
     }
 
-    /// Names the manifest of the release that is to be shown. With it, a switch reads and deletes less before the new view serves.
+    /// Sets the manifest of the release to publish. With it, a switch reads and deletes less before
+    /// the new view goes live.
     pub(crate) fn with_manifest(self, manifest: Option<Arc<Manifest>>) -> Self {
         Self { manifest, ..self }
     }
 
-    /// Returns whether baton shows releases here, or is about to. Its links also say so after somebody has deleted the views.
+    /// Returns whether baton publishes releases here, or is about to. If somebody deleted the
+    /// views, baton's symlinks still show this.
     pub fn has_views(&self) -> bool {
         self.views.exists() || self.is_link() || self.contains_view_link(&self.path)
     }
 
-    /// Returns whether the directory has no files that a release could replace.
     pub(crate) fn is_empty(&self) -> bool {
         fs::read_dir(&self.path).into_iter().flatten().next().is_none()
     }
 
-    /// Returns whether the directory is a link to the view in service.
+    /// Returns whether the directory is a symlink to the current view.
     pub fn is_link(&self) -> bool {
         self.is_view_link(&self.path)
     }
 
-    /// Returns whether `link` is one of the links that baton has made in the directory.
+    /// Returns whether `link` is a symlink into the views, as baton creates them.
     pub(crate) fn is_view_link(&self, link: &Path) -> bool {
         fs::read_link(link).is_ok_and(|target| target.starts_with(&self.views))
     }
 
-    /// Returns whether `path` is a directory with one of these links.
     fn contains_view_link(&self, path: &Path) -> bool {
         let mut entries = fs::read_dir(path).into_iter().flatten().flatten();
         entries.any(|entry| self.is_view_link(&entry.path()))
     }
 
-    /// Returns the directory with the server's own files.
+    /// Returns the directory that holds the local files.
     pub(crate) fn local_files(&self) -> PathBuf {
         let aside = self.views.join(LOCAL_FILES);
         let is_link_deleted = self.path.symlink_metadata().is_err() && aside.exists();
         if self.is_link() || is_link_deleted { aside } else { self.path.clone() }
     }
 
-    /// Returns whether the server has a path of `persist`, also if somebody has deleted the views.
+    /// Returns whether a `persist` path exists on this server, even if somebody deleted the views.
     pub(crate) fn has_persisted(&self, persisted: &Path) -> bool {
         [self.local_files(), self.user_data.join(user_data::FILES)]
             .iter()
             .any(|it| it.join(persisted).exists())
     }
 
-    /// Returns the place of baton's own files for this directory.
+    /// Returns the user data directory, such as `/srv/shop.baton-data`.
     pub fn user_data_path(&self) -> &Path {
         &self.user_data
     }
 
-    /// Returns the directories that a backup needs: those with the paths of `persist`, and with other files of users.
+    /// Returns the directories that a backup needs: the ones with `persist` paths or other user
+    /// files.
     pub fn data_paths(&self) -> Vec<PathBuf> {
         let real = |path: &Path| path.canonicalize().ok();
         let home = real(&self.user_data);
@@ -183,18 +194,16 @@ impl GroupDirectory {
         local.into_iter().chain(home).collect()
     }
 
-    /// Returns the release of the view in service.
     pub fn current_release(&self) -> Option<ReleaseId> {
         let view = fs::read_link(self.views.join(CURRENT)).ok()?;
         view.to_str()?.split_once('-')?.1.parse().ok()
     }
 
-    /// Makes the directory of the views, unless it exists.
     pub(crate) fn create_views_dir(&self) -> io::Result<()> {
         self.lock().map(drop)
     }
 
-    /// Returns the paths of `persist` that lie in no other one.
+    /// Returns the `persist` paths that are not inside another one.
     fn outermost_persist_paths(&self) -> impl Iterator<Item = &PathBuf> {
         let is_inner = |persisted: &Path| {
             self.persist.iter().any(|it| it != persisted && persisted.starts_with(it))
@@ -202,12 +211,11 @@ impl GroupDirectory {
         self.persist.iter().filter(move |persisted| !is_inner(persisted))
     }
 
-    /// Returns whether a path of `persist` lies below `path`.
     fn is_parent_of_persisted(&self, path: &Path) -> bool {
         self.persist.iter().any(|persisted| persisted != path && persisted.starts_with(path))
     }
 
-    /// Adds the directory to an error.
+    /// Returns a function for `map_err` that prefixes the error with the directory's path.
     pub(crate) fn error_context(&self) -> impl Fn(io::Error) -> String {
         move |error| format!("{}: {error}", self.path.display())
     }

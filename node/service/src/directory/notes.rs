@@ -1,10 +1,10 @@
-//! Sentences about what baton has done with users' files, on their way to the output of a deployment.
+//! Collects messages about what baton did with user files, for the output of a deployment.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use baton_rollout::agent::report::NOTES_MAX;
 
-/// Notes of one group that nobody has taken yet. The log of the daemon has each of them, too.
+/// Pending messages of one group. Each is also written to the daemon's log. Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub struct DeployNotes(Arc<Mutex<Vec<String>>>);
 
@@ -17,7 +17,6 @@ impl DeployNotes {
         }
     }
 
-    /// Returns the notes, and forgets them.
     pub fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }

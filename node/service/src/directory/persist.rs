@@ -1,4 +1,5 @@
-//! Paths of `persist`: files of the server, which appear in each release.
+//! The `persist` setting: paths, such as uploads or databases, that belong to the server and appear
+//! in every release.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -19,17 +20,18 @@ use baton_host::config::{GroupConfig, UnitConfig};
 use baton_host::store::Placeholder;
 use baton_host::user::Owner;
 
-/// Place at which a unit sees the server's own directory, if that holds a database without a directory of its own.
+/// Where a unit mounts the local files, if they include a database that does not have its own
+/// directory.
 const DATABASE_MOUNT: &str = "/run/baton-data";
 
-/// Number of paths that a server reports, and the longest of them.
+/// Limits on the number and the length of the paths that a server reports.
 const REPORTED_MAX: usize = 4;
 const REPORTED_BYTES_MAX: usize = 200;
 
-/// Name under which a path is made, before it gets its place.
+/// Temporary name of a path, before it is renamed into place.
 pub(super) const STAGING: &str = ".baton-new";
 
-/// Returns the paths below a service's directory that belong to the server, with the directories of its databases.
+/// Returns the `persist` paths, plus the directory of each database.
 pub fn paths(unit: &UnitConfig) -> Vec<PathBuf> {
     let databases = unit.persist.iter().filter(|it| is_database(it));
     unit.persist.iter().cloned().chain(databases.map(|it| database::directory_of(it))).collect()
@@ -42,8 +44,8 @@ pub fn reported_paths(unit: &UnitConfig) -> Vec<String> {
     paths.filter(|it| it.len() <= REPORTED_BYTES_MAX).take(REPORTED_MAX).collect()
 }
 
-/// Returns the lines of a unit file that mount the paths of `persist` into the release. A path inside another one has no mount,
-/// because the service could put a link in its place.
+/// Returns the unit file lines that mount the `persist` paths into the release. A path nested in
+/// another one gets no mount, because the service could replace it with a symlink.
 pub fn bind_mount_lines(unit: &UnitConfig) -> String {
     let directory = GroupDirectory::new(&unit.directory, &unit.persist);
     let local = directory.local_files();
@@ -55,17 +57,19 @@ pub fn bind_mount_lines(unit: &UnitConfig) -> String {
     let lines = |persisted: &PathBuf| match directory.databases().any(|it| it == persisted) {
         false => mount(persisted),
         true if directory.has_own_directory(persisted) => mount(&database::directory_of(persisted)),
-        // The package's removal takes the paths that it must spare from these lines, so the database has its own, too.
+        // Uninstalling the package reads these lines to learn which paths to spare, so the database
+        // gets its own line too.
         true => mount(persisted) + &line(&local, Path::new(DATABASE_MOUNT)),
     };
     directory.outermost_persist_paths().map(lines).collect()
 }
 
-/// Returns what a release needs at the paths of `persist`, so that a unit can [mount](bind_mount_lines) them.
+/// Returns the entries that a release needs at the `persist` paths, so that a unit can
+/// [mount](bind_mount_lines) them.
 pub fn mount_points(directory: &GroupDirectory) -> Result<Vec<(PathBuf, Placeholder)>, String> {
     let mut places = Vec::new();
     for persisted in directory.outermost_persist_paths() {
-        // systemd would mount whatever a link leads to, also what the link's owner cannot reach.
+        // systemd would mount any symlink's target, even one that the link's owner cannot access.
         let is_directory = check(directory, persisted)?;
         DirHandle::metadata_checked(&directory.local_files().join(persisted))
             .map_err(directory.error_context())?;
@@ -84,8 +88,9 @@ pub fn mount_points(directory: &GroupDirectory) -> Result<Vec<(PathBuf, Placehol
     Ok(places)
 }
 
-/// Makes each path that the server lacks, for `owner`. It gets the files that were there before baton, or else those of the release.
-/// Without any, a name with a dot is that of a file, which only the administrator can write.
+/// Creates each missing `persist` path, owned by `owner`. Its initial contents are the files that
+/// predate baton, or else the release's files. If there are none and the name has a dot, it is
+/// taken to be a file that the admin must write.
 pub(crate) fn create_missing(
     directory: &GroupDirectory,
     tree: &Path,
@@ -101,7 +106,7 @@ pub(crate) fn create_missing(
             format!("{}: {error}", directory.local_files().join(persisted).display())
         })
     });
-    // A new path may have taken the place of a link, while the previous release still serves.
+    // A new path may have replaced a link while the previous release is still serving.
     if directory.current_release().is_some() && directory.local_files() == directory.path {
         directory.ensure_links(LinkMode::Entries).map_err(directory.error_context())?;
     }
@@ -118,7 +123,7 @@ fn create_if_missing(
     let (local, name) = (directory.local_files(), persisted.file_name().unwrap_or_default());
     let locked = directory.has_views().then(|| directory.lock()).transpose()?;
     locked.iter().try_for_each(|locked| locked.unlink_ancestor(persisted))?;
-    // The service can put a link into each directory that it may write.
+    // The service can plant a symlink in any directory that it can write to.
     let parent = DirHandle::open_or_create(&local)?
         .follow_or_create(persisted.parent().unwrap_or(persisted))?;
     let is_there = || parent.join(name).symlink_metadata().is_ok();
@@ -131,7 +136,8 @@ fn create_if_missing(
     if is_database(persisted) && parent.join(database::link_target(persisted)).is_file() {
         return fs_step::symlink(database::link_target(persisted), &parent.join(name));
     }
-    // A link of the release would stay on the server for ever, and choose what is mounted.
+    // Never copy a symlink from the release: it would stay on the server forever, and decide what
+    // is mounted.
     let entry = persisted.to_str().and_then(|persisted| manifest.get(persisted));
     let is_in_release =
         entry.is_some_and(|release_entry| !matches!(release_entry.kind, EntryKind::Symlink { .. }));
@@ -150,7 +156,7 @@ fn create_if_missing(
     Ok(())
 }
 
-/// Makes `name` in `parent`, from the entries of a release at `persisted`. It appears whole or not at all.
+/// Atomically creates `name` in `parent`, from the release's entries below `persisted`.
 pub(super) fn create(
     (parent, name): (&DirHandle, &OsStr),
     persisted: &Path,
@@ -191,7 +197,7 @@ pub(super) fn create(
     fs_step::remove_dir(&parent.join(STAGING))
 }
 
-/// Refuses a path of `persist` that the server lacks. Returns whether it is a directory.
+/// Fails if a `persist` path is missing on the server. Otherwise returns whether it is a directory.
 pub fn check(directory: &GroupDirectory, persisted: &Path) -> Result<bool, String> {
     let local = directory.local_files();
     let path = local.canonicalize().unwrap_or(local).join(persisted);
@@ -200,7 +206,8 @@ pub fn check(directory: &GroupDirectory, persisted: &Path) -> Result<bool, Strin
     path.metadata().map(|found| found.is_dir()).map_err(missing)
 }
 
-/// Returns those of a release's `files` that its service will not see on this server, because `persist` covers them.
+/// Returns the release's `files` that the service will not see on this server, because a `persist`
+/// path hides them.
 pub fn hidden_files(unit: &UnitConfig, files: impl Iterator<Item = PathBuf>) -> Vec<PathBuf> {
     let local = GroupDirectory::new(&unit.directory, &unit.persist).local_files();
     let covers = |file: &PathBuf| {
@@ -211,7 +218,8 @@ pub fn hidden_files(unit: &UnitConfig, files: impl Iterator<Item = PathBuf>) -> 
     files.filter(|file| covers(file) && local.join(file).symlink_metadata().is_err()).collect()
 }
 
-/// Returns the files below `persist` that the release in `tree` adds or changes, and that differ from the server's own. Blocks.
+/// Returns the files below `persist` paths that the release in `tree` adds or changes, and that
+/// differ from the server's copies. Blocks.
 pub(crate) fn hidden_changes(
     unit: &UnitConfig,
     [old, new]: [&Manifest; 2],
@@ -231,7 +239,8 @@ pub(crate) fn hidden_changes(
     new.entries().iter().filter(is_hidden).map(|entry| PathBuf::from(entry.path.as_str())).collect()
 }
 
-/// The service may have put a link or a pipe at `local`, so only a regular file of the same size is read.
+/// The service may have put a symlink or a pipe at `local`, so this reads only a regular file of
+/// the expected size.
 fn have_same_bytes(local: &Path, released: &Path) -> bool {
     let size = |path: &Path| {
         path.symlink_metadata().ok().filter(fs::Metadata::is_file).map(|found| found.len())
@@ -251,7 +260,7 @@ fn have_same_bytes(local: &Path, released: &Path) -> bool {
     size(local) == size(released) && hash(local).is_some_and(|found| Some(found) == hash(released))
 }
 
-/// Says how the release's `files` below `persist` can take effect.
+/// Returns advice on how to make the release's `files` visible that `persist` hides.
 pub fn unhide_hint(group: &GroupName, config: &GroupConfig, files: &[PathBuf]) -> String {
     let hiding = config
         .unit
@@ -276,7 +285,8 @@ pub fn unhide_hint(group: &GroupName, config: &GroupConfig, files: &[PathBuf]) -
     )
 }
 
-/// Returns the directories of this machine that hold the data of a group's users; none if the machine is not the node with this data directory.
+/// Returns the directories on this machine that hold a group's user data. Empty unless this machine
+/// is the node that uses `data_dir`.
 pub fn backup_paths(data_dir: &Path, group: &GroupName) -> Vec<PathBuf> {
     let unit = local_config(data_dir).and_then(|mut it| it.groups.remove(group)).map(|it| it.unit);
     unit.map(|unit_config| {

@@ -1,4 +1,5 @@
-//! Link to the view that a switch replaces. Through it, baton's site serves the files of pages that are still loading.
+//! Keeps a link to the previous view for a short time after a switch. baton's nginx site uses it to
+//! serve the files of pages that are still loading.
 
 use std::io;
 
@@ -9,7 +10,8 @@ use super::dir_ops::DirOps as _;
 use super::{GroupDirectory, fs_step};
 
 impl GroupDirectory {
-    /// Makes the link to the view in service. A switch and [`Self::unlink_previous_view_later`] should follow.
+    /// Points the link at the current view. Follow this with a switch and
+    /// [`Self::unlink_previous_view_later`].
     pub(crate) fn link_previous_view(&self) -> io::Result<()> {
         let locked = self.lock()?;
         locked.views.remove_all(FORMER_VIEW)?;
@@ -18,7 +20,7 @@ impl GroupDirectory {
             .map_or(Ok(()), |view| fs_step::symlink(view.name(), &locked.views.join(FORMER_VIEW)))
     }
 
-    /// Removes the link, also one that a crash has left.
+    /// Removes the link, including one left by a crash.
     pub(crate) fn unlink_previous_view(&self) -> io::Result<()> {
         match self.views.join(FORMER_VIEW).is_symlink() {
             true => self.lock()?.views.remove_all(FORMER_VIEW),

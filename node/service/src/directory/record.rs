@@ -1,4 +1,5 @@
-//! Record of what baton has put into a view. All else there belongs to somebody.
+//! Records which files baton put into a view, with their hashes. Any other file in a view is user
+//! data, and must not be lost.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, Metadata};
@@ -18,13 +19,13 @@ use super::dir_ops::{DirHandle, DirPermissions};
 /// Size below which a file is read with one call.
 const SMALL_BYTES: u64 = 64 * 1024;
 
-/// Files of several chunks whose hashes are kept, in about 4 MiB.
+/// Limit on the cached hashes of multi-chunk files, about 4 MiB.
 const WHOLE_HASHES_MAX: usize = 50_000;
 
-/// Content of an entry that is no directory.
+/// Content of an entry that is not a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum EntryContent {
-    /// File with this BLAKE3 hash. Its time and size would miss an edit by `cp -p`.
+    /// File with this BLAKE3 hash. Comparing only time and size would miss an edit by `cp -p`.
     File(#[serde(with = "hexadecimal")] blake3::Hash),
     /// Link to this path.
     Link(String),
@@ -32,7 +33,7 @@ pub(super) enum EntryContent {
     Other,
 }
 
-/// Form of a hash in a record.
+/// Serializes a hash as a hex string.
 mod hexadecimal {
     use serde::de::{Deserialize as _, Deserializer, Error as _};
 
@@ -45,20 +46,20 @@ mod hexadecimal {
     }
 }
 
-/// Entries of a view that may be deleted while they have this content.
+/// Entries of a view that may be deleted, as long as they still have the recorded content.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ViewRecord {
     /// Name of the view. An older baton may have given its number to another one.
     pub(super) view: String,
-    /// Owner and mode of the view, as baton has last seen them.
+    /// Owner and mode of the view when baton last checked.
     pub(super) limits: DirPermissions,
-    /// Entries of the release.
+    /// Entries that baton copied from the release.
     pub(super) made: BTreeMap<String, EntryContent>,
-    /// Entries of users, which have a second name in the home.
+    /// Entries that users wrote, and that are already hard-linked into the user data directory.
     pub(super) kept: BTreeMap<String, EntryContent>,
 }
 
-/// Returns the key of a path in a record. No release has a name that is not UTF-8.
+/// The lossy conversion is safe, because all paths in a release are UTF-8.
 pub(super) fn record_key(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
@@ -78,16 +79,18 @@ impl ViewRecord {
     }
 }
 
-/// Contents of the files of the views, which share most of them.
+/// Hashes the files in views, with caching, because the views share most of their files.
 #[derive(Debug)]
 pub(super) struct ContentHasher {
-    /// Files that are unchanged since the daemon has read them.
+    /// Hashes of files that are unchanged since the daemon read them.
     pub(super) cache: Arc<HashCache>,
-    /// Files that this switch has read. The cache takes none that is very new, or on a network.
+    /// Hashes computed during this switch. `cache` rejects files that are very new or on a network
+    /// file system.
     switch_cache: Mutex<HashMap<FileVersion, blake3::Hash>>,
 }
 
-/// Device, inode, length and time of a file. With the last two, an inode that has been used again is not mistaken for the old file.
+/// Device, inode, length and mtime. Length and mtime keep a reused inode from being mistaken for
+/// the old file.
 type FileVersion = (u64, u64, u64, i64, i64);
 
 impl ContentHasher {
@@ -100,7 +103,7 @@ impl ContentHasher {
         self.content_with_metadata(path, &path.symlink_metadata()?)
     }
 
-    /// Like [`Self::content`], for an entry that has just been looked at.
+    /// Like [`Self::content`], when the caller already has the entry's metadata.
     pub(super) fn content_with_metadata(
         &self,
         path: &Path,
@@ -112,7 +115,7 @@ impl ContentHasher {
         }
     }
 
-    /// Like [`Self::content_with_metadata`], for a plain file that is open.
+    /// Like [`Self::content_with_metadata`], for an open regular file.
     pub(super) fn content_of_open_file(
         &self,
         file: File,
@@ -145,19 +148,20 @@ impl ContentHasher {
     }
 }
 
-/// Hashes of whole files, by the digest of their chunks. A record has the first, and a manifest only the chunks.
+/// Maps the digest of a file's chunks to the hash of the whole file. A record needs the whole-file
+/// hash, but a manifest has only the chunks.
 #[derive(Debug, Default)]
 pub(super) struct FileHashCache(Mutex<HashMap<blake3::Hash, blake3::Hash>>);
 
 impl FileHashCache {
-    /// Returns the content of a stored file that is meant to have these chunks.
+    /// Returns the content of a file in the store that should consist of `chunks`.
     pub(super) fn content(&self, chunks: &[ChunkRef], path: &Path) -> io::Result<EntryContent> {
         let all = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(hash) = all().get(&digest(chunks)) {
             return Ok(EntryContent::File(*hash));
         }
         let mut hasher = blake3::Hasher::new();
-        // The hash of a damaged file must not outlast its repair.
+        // Do not cache the hash of a damaged file: it would be wrong after the repair.
         let Ok(digest) =
             read_digest(&open_nofollow(path)?, chunks, |bytes| _ = hasher.update(bytes))
         else {
@@ -171,7 +175,6 @@ impl FileHashCache {
     }
 }
 
-/// Reads the content of an entry anew.
 pub(super) fn read_uncached(path: &Path) -> io::Result<EntryContent> {
     read(path, &path.symlink_metadata()?)
 }
@@ -185,14 +188,15 @@ fn read(path: &Path, metadata: &Metadata) -> io::Result<EntryContent> {
     hash(open_nofollow(path)?, metadata.len()).map(EntryContent::File)
 }
 
-/// Opens a file. The owner of its directory could put a link or a pipe there at any moment.
+/// Opens a file without following a symlink or blocking on a pipe. The directory's owner could swap
+/// in either at any moment.
 fn open_nofollow(path: &Path) -> io::Result<File> {
     Ok(open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?.into())
 }
 
 fn hash(file: File, len: u64) -> io::Result<blake3::Hash> {
     if len < SMALL_BYTES {
-        // The further byte shows whether the file has grown.
+        // The extra byte detects a file that has grown.
         let mut bytes = vec![0; len as usize + 1];
         if file.read_at(&mut bytes, 0)? as u64 == len {
             bytes.pop();
@@ -202,7 +206,8 @@ fn hash(file: File, len: u64) -> io::Result<blake3::Hash> {
     Ok(blake3::Hasher::new().update_reader(file)?.finalize())
 }
 
-/// Calls `visit` with the place, the path and the facts of each entry below `here` that is no directory. Follows no link, and fails at a mount.
+/// Calls `visit` with the path to open, the relative path and the metadata of each non-directory
+/// entry below `here`. Follows no symlinks, and fails at a mount point.
 pub(super) fn walk(
     here: &DirHandle,
     parent: &Path,

@@ -1,4 +1,5 @@
-//! Ways back to a plain directory: with the files that it had without baton, or with the release in service.
+//! Turns a managed directory back into a plain one, with either the files from before baton or the
+//! current release.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -13,8 +14,9 @@ use super::user_data::{ArchiveKind, ArchivedFiles, displaced_archive_numbers, is
 use super::{GroupDirectory, LOCAL_FILES, fs_step};
 
 impl GroupDirectory {
-    /// Removes all links and views, and moves back the files that made way for them. Of several files for one place, the oldest
-    /// gets it, and the others stay in the home. `tree` is that of any release of the service. After an error, the same call goes on.
+    /// Removes all links and views, and moves the displaced files back. If several files have the
+    /// same path, the oldest is restored and the others stay in the user data directory. `tree` is
+    /// the tree of any release of the service. After an error, calling this again resumes the work.
     pub(crate) fn restore_original(&self, tree: Option<&Path>) -> io::Result<()> {
         if !self.has_views() {
             return Ok(());
@@ -42,8 +44,9 @@ impl GroupDirectory {
         locked.delete_all(tree)
     }
 
-    /// Puts a plain directory in the place of the link, with the files in service and the paths of `persist`. No reader finds a file
-    /// missing meanwhile. After an error, the same call goes on.
+    /// Replaces the symlink with a plain directory that holds the current files and the `persist`
+    /// paths. Readers never see a file missing. After an error, calling this again resumes the
+    /// work.
     pub fn make_plain(&self) -> io::Result<()> {
         let locked = self.lock()?;
         locked.repair()?;
@@ -62,14 +65,15 @@ impl GroupDirectory {
         locked.undo_link()
     }
 
-    /// Deletes the views of a directory that no longer leads to them.
+    /// Deletes the views, once the directory does not link to them.
     pub fn delete_views(&self, tree: &Path) -> io::Result<()> {
         self.lock()?.delete_all(Some(tree))
     }
 }
 
 impl LockedDirectory<'_> {
-    /// Gives each entry of a view a second name among the server's own files. Inside a path of `writable`, `release` is `None`.
+    /// Hard-links each entry of a view into the local files. Inside a `writable` path, `release` is
+    /// `None`.
     fn link_into_local_files(
         &self,
         (view, release): (&DirHandle, Option<ReleaseId>),
@@ -117,12 +121,13 @@ impl LockedDirectory<'_> {
     }
 }
 
-/// Moves each entry of `archive` to `here`, and replaces nothing there.
+/// Moves each entry of `archive` to `here`, without overwriting anything.
 fn move_back(archive: &DirHandle, here: &DirHandle) -> io::Result<()> {
     for name in archive.names()? {
         let (file, destination) = (archive.join(&name), here.join(&name));
         match fs_step::rename(&file, &destination) {
-            // The parent of a path of `persist` is on both sides. An entry that is on another file system stays there.
+            // The parent of a `persist` path exists on both sides. An entry on another file system
+            // stays where it is.
             Err(error)
                 if matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::CrossesDevices) =>
             {

@@ -1,5 +1,5 @@
-//! Search for corruption in the view in service. Each view links the unchanged files of the last
-//! one without reading them, so a corrupt file would otherwise stay for good.
+//! Scrubs the current view for corrupt files. Each view hard-links the previous view's unchanged
+//! files without reading them, so a corrupt file would otherwise stay forever.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -16,8 +16,9 @@ use super::{CURRENT, DirHandle, GroupDirectory};
 const READ_BYTES: u64 = 256 * 1024;
 
 impl GroupDirectory {
-    /// Hashes the files in service again, and returns those that differ from their record. The next switch
-    /// replaces them. Tells `pace` the size of each read. This takes no lock, and so holds up no switch.
+    /// Hashes the served files again, and returns the ones that differ from the record. The next
+    /// switch replaces them. Calls `pace` with the size of each read. Takes no lock, so it never
+    /// delays a switch.
     pub(crate) fn scrub(&self, pace: &mut dyn FnMut(u64)) -> io::Result<ModifiedFiles> {
         let current = self.views.join(CURRENT);
         let name = fs::read_link(&current).unwrap_or_default();
@@ -34,7 +35,7 @@ impl GroupDirectory {
         };
         for (path, content) in view.record(&views).into_iter().flat_map(|record| record.made) {
             let path = Path::new(&path);
-            // Nobody gets a file that a mount hides.
+            // A file hidden by a mount is never served.
             if mounts.iter().any(|mount| path.starts_with(mount)) {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Switch from one view to the next.
+//! Atomically switches the group's directory from one view (a copy of a release) to the next.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -11,14 +11,16 @@ use super::dir_ops::DirOps as _;
 use super::locked::{LockedDirectory, View};
 use super::{CURRENT, GroupDirectory, LinkMode, NEW, fs_step};
 
-/// Views that stay on the disk. A long request or a cron job may still read an earlier one.
+/// Number of views kept on disk. A long request or a cron job may still be reading an earlier one.
 pub(super) const VIEWS_KEPT: usize = 4;
 
-/// File among the views that exists from before a switch until the directory has all its links.
+/// Marker file in the views directory. It exists from just before a switch until all links are in
+/// place.
 pub(super) const LINKING_MARKER: &str = "linking";
 
 impl GroupDirectory {
-    /// Shows the files in `tree`, durably and in one step. [`Self::delete_old_later`] should follow.
+    /// Makes the release in `tree` the current view, atomically and durably. Call
+    /// [`Self::delete_old_later`] afterwards.
     pub(crate) fn publish(
         &self,
         release: ReleaseId,
@@ -28,7 +30,7 @@ impl GroupDirectory {
         let locked = self.lock()?;
         locked.repair()?;
         if let Err(blocker) = locked.check_switch(tree, linking) {
-            // The way back from a refused switch must not be refused.
+            // Rolling back after a blocked switch must succeed.
             let is_current = locked.current().is_some_and(|it| it.release == release);
             return if is_current { locked.ensure_links(linking) } else { Err(blocker) };
         }
@@ -64,14 +66,14 @@ impl GroupDirectory {
         locked.ensure_links(linking)
     }
 
-    /// Returns whether the view in service is one of `release`, and still exists.
+    /// Returns whether the current view belongs to `release`, and still exists.
     pub(crate) fn is_serving(&self, release: ReleaseId) -> bool {
         self.current_release() == Some(release) && self.views.join(CURRENT).is_dir()
     }
 }
 
 impl LockedDirectory<'_> {
-    /// Makes the directory lead to the view in service, as far as it does not yet.
+    /// Creates any missing links from the directory to the current view.
     pub(super) fn ensure_links(&self, linking: LinkMode) -> io::Result<()> {
         match linking {
             LinkMode::Whole => self.replace_with_link()?,
@@ -80,7 +82,8 @@ impl LockedDirectory<'_> {
         self.views.remove_all(LINKING_MARKER)
     }
 
-    /// Returns the last view of a release for which no new one has room. Any other `error` is passed on.
+    /// Returns the release's latest complete view if `error` says that the disk is full. Otherwise
+    /// returns `error`.
     fn fall_back_to_earlier_view(&self, release: ReleaseId, error: io::Error) -> io::Result<View> {
         let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
         let is_usable = |view: &View| view.release == release && self.is_complete(*view);
@@ -97,13 +100,14 @@ impl LockedDirectory<'_> {
     fn set_current(&self, view: View) -> io::Result<()> {
         let (new, spare) = (self.views.join(NEW), self.views.join(view.link_name()));
         self.views.remove_all(NEW)?;
-        // A new link of this length needs a block of the disk, and a second name of the spare one needs none.
+        // A new symlink this long needs a disk block. A hard link to the spare symlink needs none,
+        // so it works on a full disk.
         let is_spare = fs::read_link(&spare).is_ok_and(|it| it == Path::new(&view.name()));
         if !is_spare || fs_step::hard_link(&spare, &new).is_err() {
             fs_step::symlink(view.name(), &new)?;
         }
         fs_step::replace(&new, &self.views.join(CURRENT))?;
-        // A rename does nothing if both names have one inode.
+        // A rename does nothing if both names refer to the same inode.
         self.views.remove_all(NEW)
     }
 }

@@ -1,4 +1,8 @@
-//! Home of users' files: the visible directory beside the group's, which holds nothing that baton could make again.
+//! The user data directory, such as `/srv/shop.baton-data`: a visible sibling of the group's
+//! directory, for the files that baton cannot recreate.
+//!
+//! It holds the `persist` paths in `files`, and numbered *archives*: `before-N` for files that a
+//! release displaced, and `edited-N` for files that somebody wrote into a view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,18 +19,18 @@ use super::{GroupDirectory, LOCAL_FILES, database, fs_step};
 use baton_api::text::list_paths;
 use baton_base::collect::CollectTree as _;
 
-/// Name of the directory with the paths of `persist`, while the group's directory is a link.
+/// Subdirectory that holds the `persist` paths while the group's directory is a symlink.
 pub(super) const FILES: &str = "files";
 
-/// Numbers that are tried for a file whose place is taken.
+/// How many archive numbers to try when a file's path is already taken.
 const TRIES_MAX: u64 = 1_000;
 
-/// Reason for which a file is in the home.
+/// Why a file was archived in the user data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ArchiveKind {
-    /// The file has made way for a release.
+    /// The file was in the way of a release.
     Displaced,
-    /// Somebody has written it into a view.
+    /// Somebody wrote the file into a view.
     Edited,
 }
 
@@ -39,7 +43,7 @@ impl ArchiveKind {
     }
 }
 
-/// Paths below the group's directory, each after the directory that keeps it.
+/// Pairs of an archive directory and a file's path relative to the group's directory.
 pub(super) type ArchivedFiles = BTreeSet<(PathBuf, PathBuf)>;
 
 pub(super) fn is_same_file(a: &Path, b: &Path) -> bool {
@@ -47,7 +51,7 @@ pub(super) fn is_same_file(a: &Path, b: &Path) -> bool {
     inode(a).is_some() && inode(a) == inode(b)
 }
 
-/// Returns the numbers of the directories in `location` with files that have made way, the oldest first.
+/// Returns the numbers of the `before-N` archives in `location`, oldest first.
 pub(super) fn displaced_archive_numbers(location: &Path) -> Vec<u64> {
     let names = fs::read_dir(location).into_iter().flatten().flatten().map(|it| it.file_name());
     let numbers = names.filter_map(|name| name.to_str()?.strip_prefix("before-")?.parse().ok());
@@ -55,26 +59,27 @@ pub(super) fn displaced_archive_numbers(location: &Path) -> Vec<u64> {
 }
 
 impl GroupDirectory {
-    /// Returns whether `link` leads to the paths of `persist` in the home.
+    /// Returns whether `link` points to the `persist` paths in the user data directory.
     pub(super) fn is_user_data_link(&self, link: &Path) -> bool {
         fs::read_link(link).is_ok_and(|target| target == self.user_data.join(FILES))
     }
 }
 
 impl LockedDirectory<'_> {
-    /// Opens the home, and makes it first if necessary.
+    /// Opens the user data directory, creating it if needed.
     pub(super) fn open_user_data(&self) -> io::Result<DirHandle> {
         self.parent.protected_subdir(&self.directory.user_data, 0o755)
     }
 
-    /// Opens a directory of the home. Only root may look into it, because the limits of the group's directory do not protect it.
+    /// Opens or creates an archive. Only root may read it, because the permissions of the group's
+    /// directory do not protect it.
     pub(super) fn open_archive(&self, kind: ArchiveKind, number: u64) -> io::Result<DirHandle> {
         self.open_user_data()?
             .protected_subdir(&self.directory.user_data.join(kind.name(number)), 0o700)
     }
 
-    /// Lets `put` give a file its `path` in the first directory from `number` on in which that is free, and returns the directory.
-    /// Nothing is put if the file at `same` has that place already.
+    /// Finds the first archive from `number` on in which `path` is free, calls `put` with the
+    /// destination, and returns the archive. Skips `put` if the file `same` is already there.
     pub(super) fn archive(
         &self,
         kind: ArchiveKind,
@@ -101,7 +106,8 @@ impl LockedDirectory<'_> {
         Err(io::Error::other(format!("{} has no free place", self.directory.user_data.display())))
     }
 
-    /// Moves the entry of `here` that has this `path` below the group's directory into the home.
+    /// Moves an entry of `here` into a `before-N` archive. `path` is the entry's path relative to
+    /// the group's directory.
     pub(super) fn move_aside(
         &self,
         here: &DirHandle,
@@ -114,7 +120,8 @@ impl LockedDirectory<'_> {
             return Err(io::Error::other(format!("{} holds a mount point", path.display())));
         }
         let put = |to: &Path| match fs_step::rename(&here.join(name), to) {
-            // overlayfs cannot rename a directory of its lower layer, such as one from the image of the server.
+            // overlayfs cannot rename a directory of its lower layer, such as one from the image of
+            // the server.
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {
                 self.move_by_copy(here, name, to)
             }
@@ -132,7 +139,8 @@ impl LockedDirectory<'_> {
         let staging = Path::new(".baton-new");
         user_data.remove_all(staging)?;
         let private = user_data.protected_subdir(&self.directory.user_data.join(staging), 0o700)?;
-        // `cp` has none of the daemon's open directories.
+        // `cp` does not inherit the daemon's directory handles, so it reaches them through
+        // `/proc/<pid>`.
         let daemon = Path::new("/proc").join(std::process::id().to_string());
         let outside = |path: PathBuf| daemon.join(path.strip_prefix("/proc/self").unwrap_or(&path));
         let paths = [here.join(name), private.join(name)].map(outside);
@@ -161,7 +169,7 @@ impl LockedDirectory<'_> {
         here.remove_all(name)
     }
 
-    /// Names the files that have come into the home.
+    /// Tells the admin which files were archived, and where.
     pub(super) fn report_archived(&self, kind: ArchiveKind, archived: &ArchivedFiles) {
         let mut archives = BTreeMap::<_, Vec<_>>::new();
         archived.iter().for_each(|(archive_dir, path)| {
@@ -179,7 +187,8 @@ impl LockedDirectory<'_> {
         }
     }
 
-    /// Moves a path that is new in `persist` back into `parent`, if it has made way for a release before. Returns whether it has.
+    /// Moves a path that was just added to `persist` back into `parent`, if a release displaced it
+    /// earlier. Returns whether it did.
     pub(super) fn restore_displaced(
         &self,
         persisted: &Path,
@@ -192,7 +201,8 @@ impl LockedDirectory<'_> {
                 continue;
             };
             if from.join(name).symlink_metadata().is_ok() {
-                // The journal of a database may hold its last writes. It comes first, so that no crash leaves it behind.
+                // A database's journal may hold its latest writes. Move it first, so that a crash
+                // cannot leave it behind.
                 let names = from.names()?.into_iter().rev();
                 for name in names.filter(|entry| {
                     entry == name
@@ -213,8 +223,9 @@ impl LockedDirectory<'_> {
         Ok(false)
     }
 
-    /// Moves all users' files out of the directory of the views. The paths of `persist` stay reachable at their old place, which older
-    /// versions of baton and the units of tasks use.
+    /// Moves all user files from the views directory to the user data directory. The `persist`
+    /// paths stay reachable at their old location, which older versions of baton and task units
+    /// use.
     pub(super) fn move_to_user_data(&self, number: u64) -> io::Result<()> {
         for earlier in displaced_archive_numbers(&self.views.path()) {
             let user_data = self.open_user_data()?;
@@ -227,7 +238,7 @@ impl LockedDirectory<'_> {
             )?;
         }
         let local = self.views.join(LOCAL_FILES);
-        // A link there is baton's own, or that of a tool which keeps its files itself.
+        // A symlink there is either baton's, or belongs to a tool that manages its files itself.
         if !self.directory.is_link() || local.is_symlink() {
             return Ok(());
         }
@@ -284,7 +295,7 @@ impl LockedDirectory<'_> {
         }
     }
 
-    /// Returns the paths of `persist`, and the places among the server's own files to which they are links.
+    /// Returns the `persist` paths, plus their symlink targets within the local files.
     fn persisted_paths_and_targets(&self) -> io::Result<Vec<PathBuf>> {
         let (local, persist) = (self.open_local_files()?.real_path()?, &self.directory.persist);
         let ancestors = persist
@@ -297,7 +308,8 @@ impl LockedDirectory<'_> {
         Ok(ancestors.filter_map(target).chain(persist.iter().cloned()).collect())
     }
 
-    /// Moves all that is not `needed` out of the former directory, so that no kept script finds the code of the old site beside it.
+    /// Archives everything in the original directory that is not `needed`, so that a persistent
+    /// script cannot find the old site's code next to it.
     fn archive_unneeded(
         &self,
         here: &DirHandle,
@@ -323,7 +335,8 @@ impl LockedDirectory<'_> {
         Ok(())
     }
 
-    /// Moves the paths of `persist` from the home back among the views, from where they can take the place of the directory's link.
+    /// Moves the `persist` paths from the user data directory back to the views directory. From
+    /// there they can replace the group directory's symlink.
     pub(super) fn move_from_user_data(&self) -> io::Result<()> {
         let (local, files) = (self.views.join(LOCAL_FILES), self.directory.user_data.join(FILES));
         if self.directory.is_user_data_link(&local) {

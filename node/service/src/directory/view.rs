@@ -1,7 +1,7 @@
-//! Copy of a release for the programs of the server.
+//! Builds a view: the copy of a release that nginx, cron and other processes on the server read.
 //!
-//! Browsers and PHP's opcache judge a file by its time. So a file that differs from the one in service is newer than that one, also
-//! in a rollback, and every other file keeps its time.
+//! Browsers and PHP's opcache detect changes by modification time. So a file that differs from the
+//! served one gets a newer time, even in a rollback, and every other file keeps its time.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Read as _};
@@ -21,11 +21,13 @@ use super::record::{EntryContent, ViewRecord, record_key, walk};
 use super::{LOCAL_FILES, LinkMode, NEW, fs_step, writable};
 use baton_files::access::FileAccess;
 
-/// Least room that a view is expected to need. It also has a record, and may have the static files of other releases.
+/// Minimum disk space assumed for a view. Besides the release, a view has a record, and may have
+/// static files of other releases.
 const VIEW_BYTES_MIN: u64 = 256 * 1024 * 1024;
 
 impl LockedDirectory<'_> {
-    /// Makes a view of the files in `tree`, and syncs it. After a failure, nothing of it takes room.
+    /// Builds and syncs a view of the files in `tree`. After a failure, the partial view is
+    /// removed.
     pub(super) fn make_view(&self, view: View, tree: &Path, linking: LinkMode) -> io::Result<()> {
         self.resume_draft(view.release)?;
         let made = self.fill(view, tree, linking);
@@ -35,12 +37,13 @@ impl LockedDirectory<'_> {
         made
     }
 
-    /// Opens the files that the directory shows.
+    /// Opens the directory whose files are currently served.
     pub(super) fn open_served(&self) -> io::Result<DirHandle> {
         self.current().map_or_else(|| self.open_local_files(), |it| self.open(it))
     }
 
-    /// Returns the paths of `writable` for which a view has links. A process has them mounted instead.
+    /// Returns the `writable` paths that are symlinks in a view. For a process, they are mounted
+    /// instead.
     pub(super) fn linked_writable(&self, release: ReleaseId, linking: LinkMode) -> Vec<PathBuf> {
         if linking == LinkMode::Whole { self.writable_paths(release) } else { Vec::new() }
     }
@@ -80,11 +83,11 @@ impl LockedDirectory<'_> {
             self.warn_on_error("open pages may lack their static files", added);
         }
         for (path, limits) in directories.iter().rev() {
-            // The top is still closed, so nobody can have put a link on the way.
+            // The view's root is still private, so nobody can have planted a symlink on this path.
             DirHandle::open(&top.join(path))?.set_permissions(*limits)?;
         }
         new.set_permissions(limits)?;
-        // Without its record, a view would be one that an older baton has made.
+        // Without a record, the view would look like one from an older baton.
         self.write_record(view, &record)?;
         self.views.remove_all(view.link_name())?;
         fs_step::symlink(view.name(), &self.views.join(view.link_name()))?;
@@ -92,7 +95,8 @@ impl LockedDirectory<'_> {
         fs_step::rename(&top, &self.views.join(view.name()))
     }
 
-    /// Returns whether the disk surely has room for a further view, with as much left for the service.
+    /// Returns whether the disk certainly fits another view, and leaves as much again for the
+    /// service.
     pub(super) fn has_disk_space(&self) -> bool {
         let both = self.directory.manifest.as_ref().zip(statvfs(self.views.path()).ok());
         both.is_some_and(|(manifest, disk)| {
@@ -103,8 +107,9 @@ impl LockedDirectory<'_> {
         })
     }
 
-    /// Gives the first view the static files that the directory had before baton, and that the release lacks. A directory that
-    /// its mode or an `.htaccess` closes stays out, because its copy would be open.
+    /// Copies static files that predate baton, and that the release lacks, into the first view.
+    /// Skips directories that are protected by their mode or an `.htaccess`, because the copy would
+    /// be unprotected.
     fn add_earlier_assets(
         &self,
         served: &DirHandle,
@@ -126,7 +131,7 @@ impl LockedDirectory<'_> {
                 {
                     return Ok(());
                 }
-                // The release has something else on the way, or the path is one of `persist`.
+                // The release has a non-directory on this path, or the path is in `persist`.
                 let Ok(parent) = new.create_subdir(path.parent().unwrap_or(top)) else {
                     return Ok(());
                 };
@@ -141,7 +146,8 @@ impl LockedDirectory<'_> {
         Ok(())
     }
 
-    /// Gives a file the time of the `served` one if that has the same content, and otherwise a later time.
+    /// Gives a file the modification time of `served` if the content is the same, and a later time
+    /// otherwise.
     pub(super) fn set_mtime(
         &self,
         (file, metadata): (&Path, &Metadata),
@@ -158,7 +164,7 @@ impl LockedDirectory<'_> {
         let now = SystemTime::now();
         let time = match served {
             Some((time, true)) => time,
-            // HTTP counts whole seconds.
+            // HTTP dates have a resolution of one second.
             Some((time, false)) => {
                 time.checked_add(Duration::from_secs(1)).map_or(now, |it| it.max(now))
             }
@@ -188,7 +194,8 @@ impl LockedDirectory<'_> {
     }
 }
 
-/// Copies a file with its owner, mode and time. That owner could put a link in its place at any moment.
+/// Copies a file with its owner, mode and time. Follows no symlink, because the owner could swap
+/// one in at any moment.
 fn copy_with_metadata(from: &Path, to: &Path) -> io::Result<()> {
     fs_step::fault_point()?;
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -201,7 +208,7 @@ fn copy_with_metadata(from: &Path, to: &Path) -> io::Result<()> {
     to.set_modified(metadata.modified()?)
 }
 
-/// Returns whether a web server sends such a file as it is: its name is neither hidden nor that of a script.
+/// Returns whether a web server would send this file verbatim: it is neither hidden nor a script.
 fn is_static(path: &Path) -> bool {
     const SCRIPTS: [&str; 5] = ["php", "phtml", "phar", "cgi", "shtml"];
     path.to_str().is_some_and(|path| {

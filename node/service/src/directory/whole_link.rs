@@ -1,4 +1,5 @@
-//! The directory as a link to the view in service, for releases of files only.
+//! Implements `LinkMode::Whole`, for files-only releases: the directory itself is a symlink to the
+//! current view.
 
 use std::fs;
 use std::io;
@@ -12,7 +13,7 @@ use super::user_data::FILES;
 use super::{CURRENT, GroupDirectory, LOCAL_FILES, NEW, fs_step};
 
 impl GroupDirectory {
-    /// Puts the server's own files back in the place of the link, if the directory is one.
+    /// If the directory is a symlink, replaces it with the local files.
     pub(crate) fn undo_link(&self) -> io::Result<()> {
         if !self.is_link() {
             return Ok(());
@@ -22,23 +23,24 @@ impl GroupDirectory {
         locked.undo_link()
     }
 
-    /// Returns the owner and mode that the directory shows.
+    /// Returns the directory's owner and mode, following the symlink.
     pub(crate) fn permissions(&self) -> Option<DirPermissions> {
         self.path.metadata().ok().as_ref().map(DirPermissions::from_metadata)
     }
 
-    /// Lets an owner or mode that a person has given the directory hold for its data, too.
+    /// Applies an owner or mode that an admin set on the directory to the local files too.
     pub(crate) fn propagate_permissions(&self) -> io::Result<()> {
         self.lock()?.propagate_permissions()
     }
 }
 
 impl LockedDirectory<'_> {
-    /// Mends what a crash or a person has left: makes a directory that is missing, and finds the server's own files again.
+    /// Repairs the state left by a crash or a manual change: creates a missing directory, and
+    /// reconnects the local files.
     pub(super) fn repair(&self) -> io::Result<()> {
         let (directory, local, dir_path) =
             (self.directory, self.views.join(LOCAL_FILES), self.path());
-        // A crash may have left the link on its way to or from the directory's place.
+        // A crash during an exchange may have left the directory's symlink here.
         if directory.is_view_link(&local) {
             fs_step::remove_file(&local)?;
         }
@@ -48,7 +50,7 @@ impl LockedDirectory<'_> {
         if directory.is_user_data_link(&local) && !has_files {
             fs_step::remove_file(&local)?;
         }
-        // Somebody has deleted the views, or has restored the home on a new server.
+        // Somebody deleted the views, or restored the user data directory on a new server.
         if !exists(&local) && (directory.is_link() || has_files) {
             let _ = fs_step::remove_dir(&dir_path); // only if it is empty
             if has_files {
@@ -71,13 +73,14 @@ impl LockedDirectory<'_> {
         }
     }
 
-    /// Puts a link in the place of the directory. No reader finds the path missing meanwhile.
+    /// Replaces the directory with a symlink. Readers never see the path missing.
     pub(super) fn replace_with_link(&self) -> io::Result<()> {
         if self.directory.is_link() {
             return Ok(());
         }
         let local = self.open_local_files()?;
-        // The link of another tool, such as Capistrano's `current`, must lead to the same files from its new place.
+        // Another tool's symlink, such as Capistrano's `current`, must still reach the same files
+        // after it is moved.
         if self.path().is_symlink() {
             self.relink(&self.path(), &local.real_path()?)?;
         } else {
@@ -96,7 +99,7 @@ impl LockedDirectory<'_> {
         })
     }
 
-    /// Replaces a link by one with another target. It keeps its owner, who would otherwise gain a link of root.
+    /// Changes a symlink's target. Keeps its owner, who would otherwise gain a root-owned link.
     fn relink(&self, link: &Path, target: &Path) -> io::Result<()> {
         let DirPermissions { user, group, .. } =
             DirPermissions::from_metadata(&link.symlink_metadata()?);
@@ -107,7 +110,8 @@ impl LockedDirectory<'_> {
         fs_step::replace(&new, link)
     }
 
-    /// Gives a full path to a link on the way to `persisted` that leaves the directory by `..`, which would lead elsewhere from the home.
+    /// Makes each symlink on the path `persisted` absolute if it leaves the directory through `..`.
+    /// Such a link would point elsewhere after the move to the user data directory.
     fn make_links_absolute(&self, local: &DirHandle, persisted: &Path) -> io::Result<()> {
         let top = local.real_path()?;
         for ancestor in persisted.ancestors() {
@@ -135,12 +139,13 @@ impl LockedDirectory<'_> {
         self.absorb_replaced_links(self.next_number()?);
         self.move_from_user_data()?;
         fs_step::exchange(&self.views.join(LOCAL_FILES), &self.path())?;
-        // The links of the view lead to the place that the own files have just left.
+        // The view's links point to the location that the local files just left.
         [LOCAL_FILES, CURRENT].iter().try_for_each(|link| self.views.remove_all(link))?;
         self.views.sync()
     }
 
-    /// Passes a change of the view's owner or mode on to the server's own files. `chmod` of the directory reaches only the view.
+    /// Copies a change of the view's owner or mode to the local files, because `chmod` on the
+    /// directory affects only the view.
     pub(super) fn propagate_permissions(&self) -> io::Result<()> {
         let Some(view) = self.current().filter(|_| self.directory.is_link()) else { return Ok(()) };
         let (local, now, record) =
@@ -149,7 +154,8 @@ impl LockedDirectory<'_> {
         if now == before {
             return Ok(());
         }
-        // The view was made without the owner's right to write, and `chown` or `chmod o=` does not mean to take that from the data.
+        // Views are created without the owner's write bit. A `chown` or `chmod o=` is not meant to
+        // remove that bit from the data.
         local.set_permissions(DirPermissions {
             mode: now.mode | (local.permissions()?.mode & 0o200),
             ..now

@@ -1,7 +1,9 @@
-//! Paths of `writable`: directories in which one release may write, and which vanish with it.
+//! The `writable` setting: directories, such as caches, that one release may write to and that are
+//! deleted with it.
 //!
-//! Each begins with the files that the release has there. Those of a process lie beside its tree in the store, and are mounted.
-//! Those of a release of files lie among its views, where the web server can follow a link to them.
+//! Each path has a *backing directory*, which starts with the release's files at that path. For a
+//! process, it is next to the release's tree in the store, and is mounted. For a files-only
+//! release, it is in the views directory, where the web server can follow a symlink to it.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -17,19 +19,20 @@ use super::locked::LockedDirectory;
 use super::persist::{self, STAGING};
 use baton_host::user::Owner;
 
-/// Beginning of the name of each directory with the places of one release.
+/// Name prefix of the directory that holds one release's backing directories.
 pub(crate) const PREFIX: &str = "writable-";
 
-/// Character that stands for `/` in the name of a place. No path of `writable` has it.
+/// Replaces `/` in the name of a backing directory. No `writable` path contains it.
 const SLASH: &str = "=";
 
-/// Returns the place of `path` in the `root` of a release's places.
+/// Returns the backing directory for `path`, inside the release's `root`.
 pub(crate) fn backing_dir(root: &Path, path: &Path) -> PathBuf {
     root.join(path.to_string_lossy().replace('/', SLASH))
 }
 
-/// Makes each place that is missing, or belongs to another user than `owner`. A cache may hold the application's secrets, so other
-/// users get no more rights than `directory` gives them, or none without it.
+/// Creates each backing directory that is missing or not owned by `owner`. A cache may hold the
+/// application's secrets, so other users get at most the access that `directory` gives them, and
+/// none if it is `None`.
 pub(crate) fn create_backing_dirs(
     root: &Path,
     paths: &[PathBuf],
@@ -76,20 +79,20 @@ pub(crate) fn create_backing_dirs(
 }
 
 impl GroupDirectory {
-    /// Returns the home of the places of a release of files.
+    /// Returns the parent of the backing directories of a files-only release.
     pub(crate) fn writable_root(&self, release: ReleaseId) -> PathBuf {
         self.views.join(format!("{PREFIX}{release}"))
     }
 }
 
 impl LockedDirectory<'_> {
-    /// Returns the paths at which a view of `release` has links to its places.
+    /// Returns the paths at which a view of `release` links to backing directories.
     pub(super) fn writable_paths(&self, release: ReleaseId) -> Vec<PathBuf> {
         let root = self.views.open_subdir(Path::new(&format!("{PREFIX}{release}")));
         let names = root.and_then(|it| it.names()).unwrap_or_default();
         let names = names.iter().filter_map(|it| it.to_str()).filter(|it| *it != STAGING);
         let paths = names.map(|name| PathBuf::from(name.replace(SLASH, "/")));
-        // `persist` may have got a path since the place was made.
+        // A path may have been added to `persist` since its backing directory was created.
         let is_persisted = |path: &Path| {
             self.directory
                 .persist
@@ -99,7 +102,8 @@ impl LockedDirectory<'_> {
         paths.filter(|path| !is_persisted(path)).collect()
     }
 
-    /// Opens the place of `path`, if `link` is the one that a view of `release` has there. Any other link may be a user's.
+    /// Opens the backing directory for `path`, if `link` is the symlink that baton created for it.
+    /// Any other symlink may be a user's.
     pub(super) fn open_backing_dir(
         &self,
         link: &Path,
@@ -111,7 +115,7 @@ impl LockedDirectory<'_> {
         (std::fs::read_link(link).ok()? == target).then(|| self.views.open_subdir(below).ok())?
     }
 
-    /// Deletes the places of each release that has no view any more, unless it is the `next` one.
+    /// Deletes the backing directories of every release that has no view, except for `next`.
     pub(super) fn delete_writable(&self, next: Option<ReleaseId>) -> io::Result<()> {
         let needed: Vec<_> = self.list_views()?.iter().map(|it| it.release).chain(next).collect();
         for name in self.views.names()? {

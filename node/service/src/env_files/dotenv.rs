@@ -1,6 +1,8 @@
-//! Variables from a file: in the form that the dotenv libraries share, or as a service gets them from its `env_file`.
+//! Parses a file of variables, either in the syntax that dotenv libraries share, or the way a
+//! service gets its `env_file`.
 //!
-//! These libraries replace `$NAME`, each in its own way. That would change a password with a `$`, so nothing is replaced here.
+//! Each dotenv library expands `$NAME` in its own way. That would corrupt a password that contains
+//! `$`, so nothing is expanded here.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +12,11 @@ use super::parser::{parse_entries, without_export};
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
-/// Content of a file. Its messages have the numbers of lines, and no values.
+/// Content of a file. Its errors and warnings give line numbers, but never values.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ParsedVariables {
-    /// Value of each name.
     pub values: BTreeMap<String, String>,
-    /// Lines that may be meant otherwise.
+    /// Warnings about lines that may not mean what their author intended.
     pub warnings: Vec<String>,
 }
 
@@ -31,7 +32,8 @@ impl ParsedVariables {
         Ok(())
     }
 
-    /// Returns whether a value has `$NAME`, with a name in capitals or of an earlier line. Passwords and hashes have other text after a `$`.
+    /// Returns whether `value` contains `$NAME`, where the name is upper case or was set on an
+    /// earlier line. Passwords and hashes have other text after a `$`.
     fn has_reference(&self, value: &str) -> bool {
         let names = value.split('$').skip(1).filter_map(|part| {
             part.split(|it: char| !it.is_ascii_alphanumeric() && it != '_').next()
@@ -41,10 +43,7 @@ impl ParsedVariables {
             .any(|name| self.values.contains_key(name) || !name.contains(char::is_lowercase))
     }
 
-    /// Reads the dotenv form.
-    ///
-    /// # Errors
-    /// The first line that is not valid.
+    /// Parses the dotenv syntax. Fails at the first invalid line.
     pub fn from_dotenv(text: &str) -> Result<Self, String> {
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
         let (mut parsed, mut rest, mut line) = (Self::default(), text.as_str(), 1);
@@ -80,10 +79,7 @@ impl ParsedVariables {
         Ok(parsed)
     }
 
-    /// Reads a file as systemd gives it to a service.
-    ///
-    /// # Errors
-    /// The first line that is not valid.
+    /// Parses a file as systemd does. Fails at the first invalid line.
     pub fn from_systemd(text: &str) -> Result<Self, String> {
         let mut parsed = Self::default();
         for entry in parse_entries(text) {
@@ -96,10 +92,8 @@ impl ParsedVariables {
         Ok(parsed)
     }
 
-    /// Reads a file as an engine gives it to a container: quotes are a part of the value.
-    ///
-    /// # Errors
-    /// The first line that is not valid.
+    /// Parses a file as a container engine does, where quotes are part of the value. Fails at the
+    /// first invalid line.
     pub fn from_engine(text: &str) -> Result<Self, String> {
         let mut parsed = Self::default();
         let lines = (1..).zip(
@@ -114,7 +108,7 @@ impl ParsedVariables {
     }
 }
 
-/// Reads the value at the beginning of a text, and returns it with the lines after it.
+/// Parses the value at the start of `raw`, and returns it with the remaining lines.
 fn parse_value(raw: &str) -> Result<(String, &str), &'static str> {
     let start = raw.trim_start_matches(|it: char| it.is_whitespace() && it != '\n');
     let Some(quote) = start.chars().next().filter(|first| matches!(first, '"' | '\'' | '`')) else {

@@ -1,4 +1,5 @@
-//! Lines that a service does not get as their author probably meant them, which is as libraries for `.env` read them.
+//! Finds the lines of an env file that systemd or a container engine reads differently than `.env`
+//! libraries do. Their author probably expected the behavior of those libraries.
 
 use super::parser::{
     EnvEntry, EnvValue, is_valid_name, looks_like_name, parse_entries, without_export,
@@ -16,7 +17,6 @@ pub enum EnvFileConsumer {
     Podman,
 }
 
-/// Peculiarity of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LintKind {
     /// `export` or a byte order mark, which baton removes.
@@ -36,22 +36,22 @@ pub enum LintKind {
     SurroundingSpaces,
 }
 
-/// Odd line. It holds no part of a value.
+/// A suspicious line. It holds no part of the value, which may be secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lint {
     pub line: usize,
-    /// Name of the variable, unless the line may be a part of a key.
+    /// Name of the variable; `None` if the line may be part of a private key.
     pub name: Option<String>,
     pub kind: LintKind,
 }
 
 impl LintKind {
-    /// Whether the reader refuses the whole file, so that the service cannot start.
+    /// Returns whether the consumer rejects the whole file, so that the service cannot start.
     pub fn is_fatal(self, consumer: EnvFileConsumer) -> bool {
         matches!(self, Self::NotUtf8 | Self::SpaceInName) && consumer != EnvFileConsumer::Podman
     }
 
-    /// Says what the reader makes of the line, and how to write it instead.
+    /// Explains how the consumer interprets the line, and how to write it instead.
     pub fn describe(self, consumer: EnvFileConsumer) -> String {
         let name = match consumer {
             EnvFileConsumer::Systemd => "systemd",
@@ -105,7 +105,7 @@ impl LintKind {
     }
 }
 
-/// Returns the odd lines of a file, each with its worst oddities.
+/// Returns the most serious lint of each line, and a separate one for a prefix.
 pub fn lint_file(text: &str, consumer: EnvFileConsumer) -> Vec<Lint> {
     let odd = |line, name: &str, value: &str, kinds: [Option<LintKind>; 2]| {
         // The last line of a key in Base64 looks like a name with an empty value.
@@ -172,7 +172,7 @@ fn lint_for_engines(line: &str) -> Option<LintKind> {
         (name == line, LintKind::NoAssignment),
         (value.trim_start().starts_with(['"', '\'']), LintKind::Quotes),
         (has_comment(value), LintKind::InlineComment),
-        // An engine has no way to write a `$` that is clearly meant as it is, so only the form with braces counts.
+        // An engine has no way to escape a `$`, so only the form with braces counts as a reference.
         (value.contains("${"), LintKind::VariableReference),
         (value != value.trim(), LintKind::SurroundingSpaces),
     ])

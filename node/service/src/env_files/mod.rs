@@ -1,7 +1,8 @@
-//! Files with the variables of a service: `env_file`, and the output of `env_command`.
+//! Parses and lints the env files of a service: `env_file`, and the output of `env_command`.
 //!
-//! * `entries`: their syntax; `oddities`: lines that are probably meant otherwise
-//! * `dotenv`: the files that `baton env import` reads
+//! - `entries`: systemd's syntax
+//! - `oddities`: lines that will not be read as their author probably intended
+//! - `dotenv`: the files that `baton env import` reads
 
 pub mod dotenv;
 mod lint;
@@ -19,13 +20,14 @@ pub use parser::{SED_FOR_ENGINES, SED_FOR_SYSTEMD, interpretations, is_valid_nam
 use baton_api::health::{VariablesProblem, VariablesSeverity};
 use baton_files::text_file;
 
-/// Largest file in bytes. By default, the kernel gives a process at most twice as much.
+/// Limit on the size of a file. By default, the kernel passes at most twice as much to a process.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Problems of one file that are named, and lines of one problem.
+/// Limit on the problems that are listed per file, and on the lines that are listed per problem.
 const LISTED_MAX: usize = 20;
 
-/// Whether systemd would drop a line of the file that baton can mend.
+/// Returns whether a line begins with `export` or a byte order mark. systemd would drop that line,
+/// and baton can fix it.
 pub(crate) fn has_prefixes(file: &Path) -> bool {
     let is_dropped = |it: &Lint| it.kind == LintKind::Prefix;
     read(file).is_ok_and(|text| lint_file(&text, EnvFileConsumer::Systemd).iter().any(is_dropped))
@@ -41,18 +43,18 @@ pub(crate) fn names_in(file: &Path) -> Vec<String> {
         .collect()
 }
 
-/// File whose problems are to be named.
+/// File to check for problems.
 pub struct EnvFile<'a> {
     pub(crate) path: &'a Path,
-    /// Name for people.
+    /// Name to use in messages.
     pub(crate) title: &'a str,
     pub(crate) consumer: EnvFileConsumer,
-    /// Whether the service gets the lines with `export` already.
+    /// Whether the service's unit already strips `export`, so that such lines take effect.
     pub(crate) strips_exports: bool,
 }
 
 impl EnvFile<'_> {
-    /// Returns the problems, the worst first. They have the names of variables, and no value.
+    /// Returns the problems, the worst first. They name variables, but never quote a value.
     pub(crate) fn problems(&self) -> Vec<VariablesProblem> {
         let Self { title, consumer: reader, .. } = *self;
         let text = match read(self.path) {
@@ -113,7 +115,8 @@ impl EnvFile<'_> {
 }
 
 fn read(file: &Path) -> io::Result<String> {
-    // Opening a pipe would block, and take the values from the service.
+    // Opening a pipe would block, and reading it would consume the values that are meant for the
+    // service.
     if !file.metadata()?.is_file() {
         return Ok(String::new());
     }

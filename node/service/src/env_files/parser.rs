@@ -1,38 +1,41 @@
-//! Lines `NAME=value`, as systemd reads them for `EnvironmentFile=` (systemd.exec(5)). A value may have several lines.
+//! Parses `NAME=value` lines the way systemd does for `EnvironmentFile=` (systemd.exec(5)). A value
+//! may span several lines.
 
-/// Arguments with which `sed` removes a byte order mark and each `export` from such a file, and changes no value. The pattern takes
-/// whole assignments, so that it skips the further lines of a value.
+/// `sed` arguments that remove a byte order mark and each `export` from such a file, without
+/// changing any value. The pattern matches whole assignments, so that it skips the continuation
+/// lines of a value.
 pub const SED_FOR_SYSTEMD: [&str; 2] = [
     "-zE",
     r#"s/^\xEF\xBB\xBF//;s/(^|\n)[ \t]*(export[ \t]+)?([A-Za-z0-9_.:-]+[ \t]*=([ \t]*('[^']*'|"([^"\\]|\\.)*"))*([^\n\\]|\\.)*)/\1\3/g"#,
 ];
 
-/// Arguments that do the same for a container engine, which reads line by line. Docker also refuses a comment that is not in UTF-8.
+/// Like [`SED_FOR_SYSTEMD`], for a container engine, which reads line by line. Comments are removed
+/// too, because Docker rejects one that is not UTF-8.
 pub const SED_FOR_ENGINES: [&str; 2] =
     ["-E", r"1s/^\xEF\xBB\xBF//;/^[ \t]*#/d;s/^[ \t]*export[ \t]+//"];
 
 const BLANKS: [char; 2] = [' ', '\t'];
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
 
-/// Line that is neither empty nor a comment, with the further lines of its value.
+/// A line that is neither empty nor a comment, with the continuation lines of its value.
 #[derive(Debug, PartialEq, Eq)]
 pub struct EnvEntry<'a> {
     /// Number of its first line.
     pub line: usize,
     /// Text before `=`, without `export`.
     pub name: &'a str,
-    /// Whether `export` or a byte order mark stands before the name, for which systemd would drop the line.
+    /// Whether `export` or a byte order mark precedes the name. systemd would drop such a line.
     pub has_prefix: bool,
-    /// Part after `=`; `None` if the line has no such sign.
+    /// Part after `=`; `None` if the line has no `=`.
     pub value: Option<EnvValue<'a>>,
 }
 
-/// Value of an [`EnvEntry`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct EnvValue<'a> {
     /// All text after `=`.
     pub raw: &'a str,
-    /// End of that text, from the first character outside of quotes on. Quotes mean nothing there.
+    /// The rest of the raw text, starting at the first character outside of quotes. Quotes have no
+    /// special meaning in this part.
     pub unquoted_tail: &'a str,
     /// Whether a quote is still open at the end of the file.
     pub has_open_quote: bool,
@@ -40,7 +43,6 @@ pub struct EnvValue<'a> {
     pub text: String,
 }
 
-/// Returns the entries of a file.
 pub fn parse_entries(text: &str) -> Vec<EnvEntry<'_>> {
     let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
     let (has_mark, mut line, mut found) = (rest.len() < text.len(), 1, Vec::new());
@@ -64,26 +66,25 @@ pub fn parse_entries(text: &str) -> Vec<EnvEntry<'_>> {
     found
 }
 
-/// Returns a text without the word `export` at its beginning.
+/// Strips a leading `export` keyword.
 pub fn without_export(text: &str) -> &str {
     let rest = text.strip_prefix("export").filter(|rest| rest.starts_with(BLANKS));
     rest.map_or(text, |rest| rest.trim_start_matches(BLANKS))
 }
 
-/// Whether systemd passes a variable of this name on.
+/// Returns whether systemd passes on a variable of this name.
 pub fn is_valid_name(name: &str) -> bool {
     let is_letter = |it: char| it.is_ascii_alphanumeric() || it == '_';
     name.starts_with(|it: char| !it.is_ascii_digit()) && name.chars().all(is_letter)
 }
 
-/// Whether a text could be meant as the name of a variable.
 pub fn looks_like_name(name: &str) -> bool {
     let is_letter =
         |character: char| character.is_alphanumeric() || matches!(character, '_' | '-' | '.' | ':');
     !name.is_empty() && name.chars().all(is_letter)
 }
 
-/// Reads the value at the beginning of a text.
+/// Parses the value at the start of `rest`.
 fn parse_value(rest: &str) -> EnvValue<'_> {
     let (mut text, mut quote, mut plain_from) = (String::new(), None, None);
     let (mut chars, mut end, mut kept) = (rest.char_indices(), rest.len(), 0);
@@ -128,7 +129,8 @@ fn parse_value(rest: &str) -> EnvValue<'_> {
     }
 }
 
-/// Returns the name and the value of each assignment, once for each way in which systemd, an engine or a library may read it.
+/// Returns the name and value of each assignment, once for each way in which systemd, an engine or
+/// a library might parse it.
 pub fn interpretations(text: &str) -> Vec<(String, String)> {
     let named = parse_entries(text).into_iter().filter(|entry| looks_like_name(entry.name));
     let mut found: Vec<_> =

@@ -1,3 +1,5 @@
+//! Tests for parsing and linting env files, and for the `sed` scripts that strip `export`.
+
 use std::process::Command;
 
 use proptest::collection::vec;

@@ -1,4 +1,4 @@
-//! Times at which the connections of a draining service were first seen, and of its last request.
+//! Tracks when a draining service got its newest connection and its last request.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -8,16 +8,16 @@ use tokio::time::Instant;
 
 use super::requests::RequestSniffer;
 
-/// Arrivals during one drain.
 #[derive(Debug, Default)]
 pub(super) struct DrainActivity {
-    /// Connections of the last count, by client. Those of the first count have no time, because they are older than the drain.
+    /// When each open connection was first seen, by client address. Connections from the first
+    /// count have no time, because they predate the drain.
     first_seen: Option<HashMap<SocketAddr, Option<Instant>>>,
     requests: Option<RequestSniffer>,
 }
 
 impl DrainActivity {
-    /// Before the first count, begins to watch the requests.
+    /// Starts watching for requests. Does nothing after the first count.
     pub(super) fn watch(&mut self, listen: SocketAddr, ready_path: Option<String>) {
         if self.first_seen.is_none() {
             let warn = |error: &_| tracing::warn!(%error, "the drain sees only new connections, and no requests on open ones");
@@ -25,7 +25,7 @@ impl DrainActivity {
         }
     }
 
-    /// Takes the clients that are connected `now`.
+    /// Records the clients that are connected at `now`, and returns the summary.
     pub(super) fn count(&mut self, now: Instant, clients: &[SocketAddr]) -> Connections {
         let since = |client| self.first_seen.as_ref()?.get(client).copied().unwrap_or(Some(now));
         let seen: HashMap<_, _> = clients.iter().map(|client| (*client, since(client))).collect();

@@ -1,4 +1,4 @@
-//! Changes on the server that matter for the next start: settings, and free memory.
+//! Watches for changes on the server that affect the next start: settings and free memory.
 
 use std::path::PathBuf;
 
@@ -20,16 +20,17 @@ impl<S: Supervisor> InstanceTask<S> {
         self.context.dir.join(SETTINGS_FILE)
     }
 
-    /// Returns the settings with which the service would be started now; `None` if they cannot be found out.
+    /// Returns the settings with which the service would start at this moment; `None` if they
+    /// cannot be determined.
     async fn current_settings(&mut self) -> Option<SettingsHashes> {
         let files = self.supervisor.settings_files().await?;
-        // A process keeps the values that it was started with, also after their files have changed.
+        // A process keeps the values that it started with, even after their files have changed.
         self.context.launcher.secrets.add_files(files.variables.clone());
         let run = &self.running.as_ref()?.spec.run;
         Some(SettingsHashes::compute(&self.context.settings_key, run, &files))
     }
 
-    /// Records the present settings as those that the service was started with.
+    /// Records the current settings as those that the service started with.
     pub(super) async fn record_settings(&mut self) {
         (self.started_with, self.changed) = (self.current_settings().await, None);
         let Some(settings) = &self.started_with else { return };
@@ -40,7 +41,7 @@ impl<S: Supervisor> InstanceTask<S> {
 
     /// Reports which settings have changed since the service was started.
     pub(super) async fn compare_settings(&mut self) {
-        // A busy systemd may not have answered at the start.
+        // A busy systemd may not have responded at the start.
         let Some(before) = self.started_with.clone() else { return self.record_settings().await };
         let Some(settings) = self.current_settings().await else { return };
         let lacks_proxy = match &self.running {
@@ -57,7 +58,8 @@ impl<S: Supervisor> InstanceTask<S> {
         }
     }
 
-    /// Prepares a start with `revision`. If the daemon dies during it, nobody knows which settings the process has.
+    /// Marks the recorded revision as unknown before a start with a different `revision`. If the
+    /// daemon dies during the start, it is unclear which settings the process has.
     pub(super) fn invalidate_revision(&self, revision: RevisionId) -> Result<(), String> {
         match last_start_revision(&self.context.dir) == revision {
             true => Ok(()),
@@ -65,7 +67,8 @@ impl<S: Supervisor> InstanceTask<S> {
         }
     }
 
-    /// Reports the revision of that start, unless the offer has changed meanwhile. After a failure, the old process may still run.
+    /// Reports the revision of a start, or "unknown" if the settings have changed meanwhile. It is
+    /// recorded only after a success, because after a failure the old process may still be running.
     pub(super) async fn commit_revision(
         &mut self,
         release: ReleaseId,
@@ -80,7 +83,7 @@ impl<S: Supervisor> InstanceTask<S> {
         self.report_revision(revision).await;
     }
 
-    /// Reports the revision with which the service was last started, if that is news.
+    /// Reports the revision with which the service last started, if it has changed.
     pub(super) async fn report_revision(&mut self, revision: RevisionId) {
         if std::mem::replace(&mut self.revision, revision) != revision {
             self.report(ServiceEvent::StartedWith(revision)).await;
@@ -96,10 +99,10 @@ impl<S: Supervisor> InstanceTask<S> {
         }
     }
 
-    /// Lets the site in nginx follow the balancers and a person's own lines.
+    /// Updates the nginx site after the balancers or the admin's config snippets have changed.
     pub(super) async fn sync_site(&self) {
         let launcher = &self.context.launcher;
-        // After a failed switch, the directory still shows the release before.
+        // After a failed switch, the directory still shows the previous release.
         let is_shown = |launch: &&Launch| {
             launcher.config.site.is_some() && launcher.directory().is_serving(launch.release)
         };

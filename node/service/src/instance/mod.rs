@@ -1,4 +1,5 @@
-//! Task of one instance on this host, between the node and the service's supervisor.
+//! The async task of one instance, which is the service in one slot of a group. It executes the
+//! node's actions through the supervisor, probes the service, and reports events back to the node.
 
 mod activity;
 mod changes;
@@ -43,13 +44,12 @@ use baton_files::error::StoreError;
 use baton_host::config::Hook;
 use baton_host::store::Store;
 
-/// Pause between two counts of connections while a service drains.
+/// How often connections are counted while a service drains.
 const CONNECTION_COUNT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Pause between two comparisons of the settings with those that the service was started with.
+/// How often the current settings are compared with those that the service started with.
 const SETTINGS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Resources to run one service.
 pub struct InstanceContext {
     pub(crate) group: GroupName,
     pub(crate) dir: PathBuf,
@@ -73,26 +73,28 @@ struct InstanceTask<S> {
     overrides: Vec<String>,
     /// Revision of the group's settings that was reported last.
     revision: RevisionId,
-    /// How the process has ended since the service was last ready. This says more than the probes that fail.
+    /// How the process has exited since the service was last ready. This is more informative than
+    /// the failing probes.
     crash: Option<String>,
     /// Whether the service has been ready since the daemon last started it.
     was_ready_since_start: bool,
-    /// Whether an interrupted `baton unadopt` was reported last.
+    /// Last reported value.
     is_unadopt_interrupted: bool,
     warm_up: WarmUp,
     port: PortCheck,
-    /// Start of this task.
     started_at: Instant,
-    /// Connections of the service, while they are counted.
+    /// Tracks the service's connections; `None` while they are not counted.
     arrivals: Option<DrainActivity>,
     is_probing: bool,
     prober: crate::probe::domain::DomainProber,
-    /// Whether the service has passed a probe since the daemon started, or since it was last out of use.
+    /// Whether the service has passed a probe since the daemon started, or since it was last out of
+    /// use.
     was_ready: bool,
-    /// Last word to the node on whether balancers check only the whole server.
+    /// Last reported value of whether balancers check only the whole server.
     is_checked_as_whole: bool,
     next_probe_at: Instant,
-    /// Time of a start by the daemon, while the service is probed more often than its release says.
+    /// When the daemon started the service. While this is set, probes run more often than the
+    /// release specifies.
     awaiting_ready_since: Option<Instant>,
     /// Last instruction for the balancer.
     balance: Option<BalancerInstruction>,
@@ -104,22 +106,21 @@ struct InstanceTask<S> {
 
 /// Starts the task of one service. It first reports what is running.
 pub fn start<S: Supervisor>(context: InstanceContext, supervisor: S) -> Instance {
-    // The queue stays short: the service controller waits for the result of `Start` and `Stop`, sends few other
-    // actions, and takes no further step without an answer.
+    // The queue stays short: the service controller waits for the result of `Start` and `Stop`,
+    // sends few other actions, and takes no further step without a response.
     let (actions, receiver) = mpsc::unbounded_channel();
     let tasks = context.shutdown.services.clone();
     Instance { actions, task: tasks.spawn(run(context, supervisor, receiver)) }
 }
 
-/// Task of one service, which ends when this is dropped.
+/// Handle to the task of one instance. The task exits when this is dropped.
 pub struct Instance {
-    /// Actions for the task to carry out.
     pub actions: mpsc::UnboundedSender<ServiceAction>,
     task: tokio::task::JoinHandle<()>,
 }
 
 impl Instance {
-    /// Ends the task in whatever step it is, as the death of the daemon would. The service goes on.
+    /// Aborts the task at any point, as a crash of the daemon would. The service keeps running.
     pub async fn abort(self) {
         self.task.abort();
         let _ = self.task.await;
@@ -191,12 +192,13 @@ async fn run<S: Supervisor>(
 }
 
 impl<S: Supervisor> InstanceTask<S> {
-    /// Returns the time by a clock that stands still while the machine sleeps, as the service does.
+    /// Returns the time on a clock that pauses while the machine is suspended, just as the service
+    /// does.
     fn awake_time(&self) -> time::Instant {
         time::Instant::ZERO.after(self.started_at.elapsed())
     }
 
-    /// Returns the clients that can reach the present process.
+    /// Returns the clients that can reach the current process.
     fn audience(&self) -> Audience {
         if self.warm_up.is_trial() { Audience::Probes } else { Audience::Users }
     }
@@ -205,9 +207,10 @@ impl<S: Supervisor> InstanceTask<S> {
         let _ = self.context.events.send((self.context.launcher.instance(), event)).await;
     }
 
-    /// Looks for a service that runs already, for example since an earlier daemon.
+    /// Detects a service that is already running, for example one that an earlier daemon started.
     async fn discover(&mut self) {
-        // At boot, the unit waits until the node knows from this whether it is stale.
+        // At boot, the unit waits until the node has used this revision to decide whether the
+        // service is stale.
         self.report_revision(last_start_revision(&self.context.dir)).await;
         let event = match self.supervisor.current_state().await {
             ProcessState::Running(release) => ServiceEvent::Found { running: Some(release) },
@@ -227,7 +230,7 @@ impl<S: Supervisor> InstanceTask<S> {
         self.report(event).await;
     }
 
-    /// Records that a process of `release` runs which the daemon has not started.
+    /// Records a process of `release` that the daemon has not started itself.
     fn record_running(&mut self, release: ReleaseId) {
         if !self.port.is_due() {
             self.port = PortCheck::WarnOnly;
@@ -281,7 +284,7 @@ impl<S: Supervisor> InstanceTask<S> {
         }
     }
 
-    /// Runs a hook in the background, so that the probes go on.
+    /// Runs a hook in the background, so that probing continues.
     fn start_hook(&self, hook: Hook) {
         let run = self.context.hooks.run(hook, self.running.as_ref());
         self.report_when_done(async { ServiceEvent::HookEnded(run.await) });
@@ -289,7 +292,8 @@ impl<S: Supervisor> InstanceTask<S> {
 
     async fn share_assets(&self, old: ReleaseId, new: ReleaseId) {
         let shared = self.with_store(move |store| store.share_assets(old, new));
-        // A view is a copy, and gets the new files only when it is made again. No switch may come in between.
+        // A view is a copy, so it gets the new files only when it is rebuilt. No switch may happen
+        // in between.
         if let Some(running) =
             self.running.as_ref().filter(|_| self.context.launcher.directory().has_views())
         {
@@ -306,7 +310,7 @@ impl<S: Supervisor> InstanceTask<S> {
         );
     }
 
-    /// Drafts the view of a release in the background, so that the probes go on.
+    /// Drafts the view of a release in the background, so that probing continues.
     fn copy_ahead(&self, release: ReleaseId) {
         if UnadoptMarker::exists(&self.context.dir) {
             return;
@@ -341,13 +345,13 @@ impl<S: Supervisor> InstanceTask<S> {
         self.is_active && self.balance == Some(BalancerInstruction::Up)
     }
 
-    /// Makes the group's directory and its link lead to the release of this slot, if the slot is in use.
+    /// Points the group's directory and link at the release of this slot, if the slot is in use.
     async fn become_current(&self) {
         let Some(running) = self.running.as_ref().filter(|_| self.is_in_use()) else { return };
         if let Err(error) = self.show(running, false).await {
             tracing::error!(group = %self.context.group, error, "the group's directory does not show the release in service");
         }
-        // The only slot has no link of its own.
+        // With a single slot, the slot's link is the group's link.
         if self.context.launcher.config.second.is_none() {
             return;
         }
@@ -359,7 +363,8 @@ impl<S: Supervisor> InstanceTask<S> {
         }
     }
 
-    /// Shows a release to the other programs of the server. With `force`, also if they see it already.
+    /// Shows a release at the group's directory. With `force`, rebuilds the view even if it already
+    /// shows that release.
     async fn show(&self, launch: &Launch, force: bool) -> Result<(), String> {
         let work = self.context.launcher.show_release_task(launch, force);
         let Some(work) = work.filter(|_| !UnadoptMarker::exists(&self.context.dir)) else {
@@ -404,7 +409,7 @@ impl<S: Supervisor> InstanceTask<S> {
         let launch = self.context.launcher.load_for(release, audience)?;
         self.context.launcher.check_listener(&launch)?;
         self.context.launcher.check_variables(&launch)?;
-        // This may wait for the directory, which must not hold up the node's reports.
+        // This may wait for the directory's lock, which must not delay the node's reports.
         let launcher = self.context.launcher.clone();
         let launch =
             blocking(move || launcher.validate_and_claim(&launch).map(|()| launch)).await?;
@@ -429,7 +434,8 @@ impl<S: Supervisor> InstanceTask<S> {
         let Launcher { config, slot, .. } = &self.context.launcher;
         let other_slot = config.second.map(|_| config.slot_unit(slot.other()).name);
         if boot::is_held_back(&config.slot_unit(*slot).name) {
-            // With this file and without the mark, the next daemon would think that a person has stopped the unit.
+            // With this file and without the boot marker, the next daemon would conclude that an
+            // admin has stopped the unit.
             let _ = std::fs::remove_file(self.settings_file());
         }
         boot::unblock_group(&self.context.group, other_slot.as_deref());
@@ -440,18 +446,21 @@ impl<S: Supervisor> InstanceTask<S> {
             Audience::Users => self.warm_up.started_for_users(self.awake_time()),
         }
         started?;
-        // With one slot, the server is drained now. Files have been shown by their start.
+        // With a single slot, the server is drained at this point. A release of files was already
+        // shown by its start.
         if self.context.launcher.config.second.is_none() && launch.kind.has_process() {
             self.show(&launch, true).await?;
         }
-        // Without a question, an early probe would take a process for ready that is about to fail.
+        // If the release has no real probe, an early probe would report a process as ready that is
+        // about to fail.
         let has_real_probe =
             !launch.kind.has_process() || launch.spec.ready.probe != ReadinessProbe::Nothing(());
         (self.running, self.crash, self.was_ready_since_start) = (Some(launch), None, false);
         self.record_settings().await;
         self.become_current().await;
         failpoint::reach(Failpoint::Started);
-        // On a shared socket, the time to the first answer becomes that of the warm-up, which is safer if it is too long.
+        // On a shared socket, the time to the first response becomes the warm-up time, where too
+        // long is safer than too short.
         if self.context.launcher.shared_socket().is_none() && has_real_probe {
             (self.next_probe_at, self.awaiting_ready_since) =
                 (Instant::now(), Some(Instant::now()));
@@ -459,7 +468,8 @@ impl<S: Supervisor> InstanceTask<S> {
         Ok(())
     }
 
-    /// Lets caches see which files differ from those in service. A view has times of its own, and an image cannot be given any.
+    /// Sets modification times so that caches notice which files differ from those in service. A
+    /// view has its own times, and the times in an image cannot be set.
     async fn update_mtimes(&self, launch: &Launch) {
         if !launch.kind.has_process() || launch.container.is_some() {
             return;
@@ -513,7 +523,8 @@ impl<S: Supervisor> InstanceTask<S> {
                 self.report(ServiceEvent::Started { release }).await;
             }
             ProcessState::Ended(reason) => self.report_exit(reason.unwrap_or_default()).await,
-            // A release that dies before it was ever ready has failed, however often the supervisor starts it.
+            // A release that dies before it was ever ready has failed, however often the supervisor
+            // restarts it.
             ProcessState::Restarting(reason) | ProcessState::Crashed(reason)
                 if !self.was_ready_since_start =>
             {
@@ -522,7 +533,7 @@ impl<S: Supervisor> InstanceTask<S> {
             ProcessState::Restarting(reason) => {
                 self.crash = Some(reason.clone());
                 self.report(ServiceEvent::Ending { reason }).await;
-                // The restarts would fail for ever if somebody has pruned the image.
+                // The restarts would fail forever if the image has been pruned.
                 if let Some(running) = &self.running
                     && let Err(error) = running.load_image().await
                 {

@@ -1,4 +1,5 @@
-//! Check that the group's port belongs to the instance, before its first probe counts.
+//! Checks that the instance itself listens on the group's port, before its first successful probe
+//! counts.
 
 use std::path::PathBuf;
 
@@ -12,16 +13,18 @@ use crate::supervisor::Supervisor;
 use baton_files::access::FileAccess;
 use baton_host::store::write_atomically;
 
-/// Name of the file that marks a group whose releases must own its port. Older versions of baton did not ask that of a group.
+/// Marker file for a group whose releases must own its port. Groups that began under an older
+/// version of baton have no such marker.
 const PORT_REQUIRED_FILE: &str = "port-required";
 
 impl<S: Supervisor> InstanceTask<S> {
-    /// Returns the file, which is the same for both slots.
+    /// Both slots share this file.
     fn port_marker_path(&self) -> PathBuf {
         self.context.dir.with_file_name(self.context.group.as_str()).join(PORT_REQUIRED_FILE)
     }
 
-    /// Returns the check for a process that is about to start. Must be called before the group's link points at its release.
+    /// Returns the check for a process that is about to start. Must be called before the group's
+    /// link points at its release.
     pub(super) fn port_check_at_start(&self) -> Result<PortCheck, String> {
         let (launcher, marker) = (&self.context.launcher, self.port_marker_path());
         if !launcher.has_run(&launcher.group) && launcher.kind.start_method() != StartMethod::DropIn
@@ -34,14 +37,15 @@ impl<S: Supervisor> InstanceTask<S> {
         Ok(if marker.exists() { PortCheck::Required } else { PortCheck::WarnOnly })
     }
 
-    /// Decides whether a probe counts that has passed.
+    /// Decides whether a successful probe counts.
     pub(super) async fn check_port(&mut self) -> Result<(), String> {
         let Some(running) = self.running.as_ref().filter(|_| self.port.is_due()) else {
             return Ok(());
         };
         let launcher = &self.context.launcher;
         let port = launcher.port(self.audience()).and_then(|it| it.parse().ok());
-        // A web server reads files, and an engine starts no container whose published port is taken.
+        // No check is needed for files, which a web server reads, or for a container: an engine
+        // does not start one whose published port is taken.
         let Some(port) =
             port.filter(|_| running.kind.has_process() && running.isolated_container().is_none())
         else {
@@ -65,12 +69,13 @@ impl<S: Supervisor> InstanceTask<S> {
             Err(reason) if self.port.is_required() => {
                 return Err(format!("port {port} answers, and its owner is not known: {reason}"));
             }
-            // The next probe looks again.
+            // The next probe checks again.
             Err(_) => return Ok(()),
         };
         let mut addresses = listeners.iter().map(|it| it.address.ip().to_canonical());
         let local = addresses.clone().min().filter(|_| addresses.all(|it| it.is_loopback()));
-        // A socket that systemd passes on is the server's choice, and not the release's.
+        // If systemd passes the socket, its address was chosen by the server and not by the
+        // release.
         if let Some(address) = local.filter(|_| launcher.shared_socket().is_none()) {
             self.report(ServiceEvent::ListensLocally(address)).await;
         }

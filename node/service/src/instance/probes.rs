@@ -1,4 +1,5 @@
-//! Probes of an instance, and of its workers.
+//! Schedules the readiness probes of an instance, handles their results, and supervises its workers
+//! after each success.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::supervisor::Supervisor;
 use crate::worker_limits::is_halted;
 
 impl<S: Supervisor> InstanceTask<S> {
-    /// Probes the service in the background. Returns the pause before the next probe.
+    /// Probes the service in the background. Returns the delay until the next probe.
     pub(super) fn start_probe(&mut self) -> Duration {
         let Some(running) = &self.running else { return CONNECTION_COUNT_INTERVAL };
         let ready = &running.spec.ready;
@@ -65,7 +66,7 @@ impl<S: Supervisor> InstanceTask<S> {
                 .agent_check
                 .as_ref()
                 .is_some_and(|agent| agent.is_checked_as_whole(&self.context.group));
-            // The other slot may have said the opposite last.
+            // The other slot may have reported the opposite since.
             if std::mem::replace(&mut self.is_checked_as_whole, is_whole) != is_whole
                 || self.context.launcher.config.second.is_some()
             {

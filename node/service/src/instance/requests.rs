@@ -1,7 +1,8 @@
-//! Requests of users that reach a draining service, also on connections that stay open.
+//! Detects user requests that reach a draining service, including requests on keep-alive
+//! connections.
 //!
-//! The kernel copies the first packet of each request in plain HTTP/1 to a packet socket. Nothing of it is kept but its time. Counters
-//! of bytes would not do, because they also grow on a WebSocket.
+//! The kernel copies the first packet of each plain HTTP/1 request to a packet socket. Only its
+//! time is kept. Byte counters would not work, because they also grow on a WebSocket.
 
 use std::collections::HashMap;
 use std::io::{self, Read as _};
@@ -14,33 +15,32 @@ use tokio::time::Instant;
 /// Bytes of a packet that are copied.
 const PACKET_BYTES_MAX: u16 = 2048;
 
-/// Packets that are read at one look. The kernel drops what does not fit its buffer.
+/// Limit on the packets that one poll reads. The kernel drops those that do not fit its buffer.
 const PACKETS_MAX: usize = 256;
 
 /// Connections whose last request is remembered.
 const CONNECTIONS_MAX: usize = 4096;
 
-/// Beginnings of requests.
 const METHOD_PREFIXES: [&[u8; 4]; 7] =
     [b"GET ", b"HEAD", b"OPTI", b"POST", b"PUT ", b"PATC", b"DELE"];
 
-/// Headers that a balancer adds to the requests of users, and not to its checks.
+/// Headers that a balancer adds to user requests, but not to its health checks.
 const FORWARDING_HEADERS: [&str; 3] = ["\nx-forwarded-for:", "\nforwarded:", "\nx-real-ip:"];
 
-/// Watch over the requests to one address.
+/// Watches the requests to one address.
 #[derive(Debug)]
 pub(super) struct RequestSniffer {
     socket: Option<Socket>,
     listen: SocketAddr,
-    /// Paths that probes and collectors of metrics ask for.
+    /// Paths that probes and metrics collectors request.
     monitoring_paths: Vec<String>,
-    /// Sequence number of the last request on each connection.
+    /// TCP sequence number of the last request on each connection.
     last_sequence: HashMap<SocketAddr, u32>,
     last_request: Option<Instant>,
 }
 
 impl RequestSniffer {
-    /// Begins to watch. This needs the capability `CAP_NET_RAW`.
+    /// Needs the capability `CAP_NET_RAW`.
     pub(super) fn watch(listen: SocketAddr, ready_path: Option<String>) -> io::Result<Self> {
         let socket = watch_packets(&filter(listen.port()))?;
         let monitoring_paths = ready_path.into_iter().chain(["/metrics".to_owned()]).collect();
@@ -53,7 +53,7 @@ impl RequestSniffer {
         })
     }
 
-    /// Reads the packets that have come, and returns the time of the last request of a user.
+    /// Reads the pending packets, and returns the time of the last user request.
     pub(super) fn poll(&mut self, now: Instant) -> Option<Instant> {
         let mut buffer = [0; PACKET_BYTES_MAX as usize];
         for _ in 0..PACKETS_MAX {
@@ -71,7 +71,8 @@ impl RequestSniffer {
         self.last_request
     }
 
-    /// A check reads, has no client behind it, and comes on a connection of its own.
+    /// Distinguishes user requests from health checks. A health check uses a read-only method, has
+    /// no forwarding header, and opens a new connection.
     fn is_user_request(&mut self, segment: &TcpSegment<'_>) -> bool {
         let (to, listen) = (segment.to, self.listen);
         let is_for_service =
@@ -86,7 +87,7 @@ impl RequestSniffer {
         if self.last_sequence.len() >= CONNECTIONS_MAX {
             self.last_sequence.clear();
         }
-        // A later connection from the same port has quite another number.
+        // A later connection from the same port has a very different sequence number.
         let earlier = self.last_sequence.entry(segment.from).or_insert(segment.sequence);
         let is_keep_alive = (1..1 << 20).contains(&segment.sequence.wrapping_sub(*earlier));
         *earlier = segment.sequence;
@@ -98,7 +99,8 @@ impl RequestSniffer {
     }
 }
 
-/// The kernel takes tens of milliseconds to close a packet socket.
+/// Closes the socket on another thread, because the kernel takes tens of milliseconds to close a
+/// packet socket.
 impl Drop for RequestSniffer {
     fn drop(&mut self) {
         let socket = self.socket.take();
@@ -106,7 +108,6 @@ impl Drop for RequestSniffer {
     }
 }
 
-/// Segment of TCP.
 struct TcpSegment<'a> {
     from: SocketAddr,
     to: SocketAddr,
@@ -138,9 +139,10 @@ impl<'a> TcpSegment<'a> {
     }
 }
 
-/// Returns the program in classic BPF that accepts incoming segments for `port` whose data begins with a method.
+/// Returns a classic BPF program that accepts incoming TCP segments for `port` whose payload starts
+/// with an HTTP method.
 fn filter(port: u16) -> Vec<Instruction> {
-    /// Place of the packet's type, and the type of an outgoing one.
+    /// Offset of the packet type, and the type of an outgoing packet.
     const TYPE: u32 = 0xffff_f004;
     const OUTGOING: u32 = 4;
     let step = |code, value| (code, 0, 0, value);

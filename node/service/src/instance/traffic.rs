@@ -1,4 +1,5 @@
-//! Traffic of an instance: what balancers are told, its connections, and the drain at a shutdown.
+//! Traffic of an instance: the state that balancers see, connection counts, and the drain when the
+//! machine shuts down.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,8 +19,9 @@ use crate::supervisor::Supervisor;
 use baton_host::config::Hook;
 
 impl<S: Supervisor> InstanceTask<S> {
-    /// Tells the balancer the new state. `Up` waits for the first successful probe: a daemon that has just
-    /// started, perhaps together with its machine, does not know yet whether the service works.
+    /// Publishes the new state to the balancers. `Up` waits for the first successful probe: a
+    /// daemon that has just started, perhaps together with its machine, does not yet know whether
+    /// the service works.
     pub(super) fn publish_state(&self) {
         let Some(balance) = self.balance.clone() else { return };
         let drains = balance == BalancerInstruction::Drain;
@@ -39,7 +41,8 @@ impl<S: Supervisor> InstanceTask<S> {
         }
     }
 
-    /// Tells the balancer which release runs, so that it can ask the right instance for the files of a page.
+    /// Publishes which release is running, so that a balancer can fetch a page's assets from the
+    /// right instance.
     pub(super) fn publish_release(&self) {
         if let Some((agent_check, running)) =
             self.context.agent_check.as_ref().zip(self.running.as_ref())
@@ -61,7 +64,7 @@ impl<S: Supervisor> InstanceTask<S> {
         }
     }
 
-    /// Returns the clients of the service's connections by `count`; `None` if they cannot be counted.
+    /// Lists the service's clients with `count`; `None` if that fails.
     async fn clients(
         &self,
         count: fn(SocketAddr) -> io::Result<Vec<SocketAddr>>,
@@ -69,7 +72,7 @@ impl<S: Supervisor> InstanceTask<S> {
         let running = self.running.as_ref()?;
         let listen = running.listen?;
         let counted = match running.isolated_container() {
-            // The server only forwards the packets, and has no sockets for them.
+            // The host only forwards the container's packets, and has no sockets for them.
             Some(container) => {
                 let (process, port) =
                     (container.pid().await?, container.config.container_port(listen.port()));

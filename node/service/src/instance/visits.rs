@@ -1,4 +1,5 @@
-//! Visits of an instance: the way to it, and its last lines if a page fails.
+//! Runs a visit against an instance: chooses the address to connect to, and collects the service's
+//! output if a page fails.
 
 use std::time::Duration;
 
@@ -17,14 +18,14 @@ use crate::visit::VisitClient;
 use crate::{excerpt, logs};
 use baton_api::wall_clock::unix_time;
 
-/// Lines of the service that are quoted with a page that fails.
+/// Lines of the service's output that are quoted with a failed page.
 const QUOTED_LINES: usize = 6;
 
-/// Time that a service gets to write them.
+/// How long the service gets to write those lines.
 const LOG_FLUSH_DELAY: Duration = Duration::from_millis(200);
 
 impl<S: Supervisor> InstanceTask<S> {
-    /// Visits the service in the background. Without a way to it, the visit is empty.
+    /// Visits the service in the background. If it has no reachable address, the result is empty.
     pub(super) fn start_visit(&self, request: VisitRequest) {
         let launcher = &self.context.launcher;
         let port = launcher.port(self.audience());
@@ -60,8 +61,8 @@ impl<S: Supervisor> InstanceTask<S> {
     }
 }
 
-/// Returns the host and port at which an instance gets the requests of users, and how it is asked there. That is the way of its
-/// probe, unless a balancer is known to send to another port.
+/// Returns the host and port at which an instance gets user requests, and the HTTP options for it.
+/// These are the probe's, unless a balancer is known to send to another port.
 fn visit_target(
     launch: &Launch,
     port: Option<String>,

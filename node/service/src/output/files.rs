@@ -1,4 +1,5 @@
-//! Pages from the files of shims, which have no times. A place has the inode and the length of each present file.
+//! Reads pages from the log files of shims, which have no timestamps. A cursor holds the inode and
+//! the read offset of each current file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,7 +11,7 @@ use super::{LINE_BYTES_MAX, LINES_MAX, PAGE_BYTES_MAX, PageBuilder};
 use crate::logs::{self, LOG_FILE, LOG_FILE_OLD};
 use baton_api::output::OutputPage;
 
-/// Inode of a file, and the bytes of it that were read.
+/// Inode of a file, and the number of bytes already read.
 type FilePosition = (u64, u64);
 
 pub(super) fn read(directories: &[PathBuf], mut page: PageBuilder<'_>) -> io::Result<OutputPage> {
@@ -31,7 +32,7 @@ pub(super) fn read(directories: &[PathBuf], mut page: PageBuilder<'_>) -> io::Re
             continue;
         }
         *position = (current.ino(), current.len());
-        // Without times, each file gets its share of the page.
+        // Without timestamps, the files cannot be merged, so each gets an equal share of the page.
         let share = |used: usize, limit: usize| used + limit.saturating_sub(used) / left;
         let (lines, bytes) =
             (share(page.lines.len(), page.line_limit()), share(page.bytes, PAGE_BYTES_MAX));
@@ -54,7 +55,7 @@ pub(super) fn read(directories: &[PathBuf], mut page: PageBuilder<'_>) -> io::Re
     })
 }
 
-/// Adds the lines after a place, also if the shim has begun a new file meanwhile.
+/// Adds the lines after `position`, even if the shim has rotated the file meanwhile.
 fn follow(
     directory: &Path,
     current: File,
@@ -77,7 +78,7 @@ fn follow(
     read_from(current, &mut position.1, source, page).map(drop)
 }
 
-/// Adds the whole lines from `offset` on. Returns whether the page had room for all.
+/// Adds the complete lines from `offset` on. Returns whether the page had room for all of them.
 fn read_from(
     mut file: File,
     offset: &mut u64,

@@ -1,4 +1,5 @@
-//! Pages from the journal. A place is a cursor of `journalctl`, and the empty one lies before the first entry.
+//! Reads pages from the systemd journal. Positions are `journalctl` cursors, and the empty cursor
+//! is before the first entry.
 
 use std::io::{self, BufRead, BufReader, Read as _};
 use std::process::{Command, Stdio};
@@ -11,16 +12,16 @@ use super::{BUILD_SOURCE, NGINX_SOURCE, PageBuilder, build_log_unit, nginx_log_u
 use crate::systemd::task;
 use baton_api::output::OutputPage;
 
-/// Time after which a search ends its page.
+/// After this time, a search returns a partial page.
 const SEARCH_DURATION: Duration = Duration::from_secs(2);
 
-/// Time limit of `journalctl`, as `timeout` takes it.
+/// In the syntax of timeout(1).
 const JOURNALCTL_TIMEOUT: &str = "6s";
 
 /// Size of an entry as JSON. A larger one is skipped.
 const ENTRY_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Exit code of `timeout` if the time is over.
+/// Exit code of timeout(1) when the time has run out.
 const TIMED_OUT: i32 = 124;
 
 pub(super) fn read(
@@ -39,7 +40,8 @@ pub(super) fn read(
     ]);
     command.args(units.iter().map(|it| format!("--unit={it}")));
     command.args(page.query.after.is_none().then_some("--reverse"));
-    // Not --after-cursor: some versions skip another entry if that of the cursor is gone.
+    // Not `--after-cursor`: if the cursor's entry is gone, some versions skip the next entry
+    // instead.
     command.args(start_cursor(&page).map(|it| format!("--cursor={it}")));
     let mut running =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
@@ -57,7 +59,7 @@ fn start_cursor<'a>(page: &PageBuilder<'a>) -> Option<&'a str> {
     page.query.after.as_deref().or(page.query.before.as_deref()).filter(|it| !it.is_empty())
 }
 
-/// Fills a page from entries in the order of the reading: from new to old, unless the query has `after`.
+/// Fills a page from `entries`, which run from new to old unless the query has `after`.
 fn fill(
     mut entries: impl BufRead,
     group: &GroupName,
@@ -94,7 +96,8 @@ fn fill(
     Ok(OutputPage { lines, first, last, partial })
 }
 
-/// Returns the short name of the unit that an entry is from, or that a message of systemd is about; `None` if it is not to be shown.
+/// Returns the short name of the unit that wrote an entry, or that a systemd message is about;
+/// `None` if the entry should be hidden.
 fn source(entry: &Value, group: &GroupName) -> Option<String> {
     if entry["OBJECT_SYSTEMD_UNIT"] == nginx_log_unit(group) {
         return Some(NGINX_SOURCE.to_owned());
@@ -113,7 +116,8 @@ fn source(entry: &Value, group: &GroupName) -> Option<String> {
     Some(unit.strip_prefix("baton-").unwrap_or(unit).to_owned())
 }
 
-/// Returns the bytes of a message. One with control characters is an array of numbers.
+/// Returns the bytes of a message. The journal encodes a message with control characters as an
+/// array of numbers.
 fn message(field: &Value) -> Vec<u8> {
     match field {
         Value::Array(bytes) => {

@@ -1,4 +1,5 @@
-//! Pages of a service's output, with both slots, the workers, tasks, jobs and builds: from the `journal`, or from the `files` of shims.
+//! Paginated reads of a group's output, including both slots, workers, tasks, jobs and builds. The
+//! lines come from the `journal`, or from the log `files` of shims.
 
 mod files;
 mod journal;
@@ -18,39 +19,34 @@ use baton_host::config::{Config, GroupConfig};
 /// Lines that one request may ask for.
 pub const LINES_MAX: u32 = 10_000;
 
-/// Lines for a request that names no number.
 pub const DEFAULT_LINES: u32 = 50;
 
-/// Source of the lines of a build.
 const BUILD_SOURCE: &str = "build";
 
-/// Source of the lines of nginx.
 const NGINX_SOURCE: &str = "nginx";
 
-/// Size at which a page ends. It shares a connection with the messages about permits.
+/// Limit on the size of a page, which shares a connection with the messages about permits.
 const PAGE_BYTES_MAX: usize = 128 * 1024;
 
 /// Length at which a line is cut.
 const LINE_BYTES_MAX: usize = 16 * 1024;
 
-/// Length of a pattern, and of a place.
+/// Limit on the length of a pattern or a cursor.
 const TEXT_BYTES_MAX: usize = 4 * 1024;
 
-/// Memory of a compiled pattern. The time of a search grows with it.
+/// Limit on the memory of a compiled pattern. Search time grows with that size.
 const PATTERN_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Bytes that a line takes beyond its text.
 const LINE_OVERHEAD: usize = 100;
 
-/// Checks a query.
-///
-/// # Errors
-/// Its pattern is wrong, or it is too long.
+/// Fails if the query's pattern is invalid, or if the pattern or a cursor is too long.
 pub fn validate(query: &OutputQuery) -> Result<(), String> {
     PageBuilder::new(query).map(drop)
 }
 
-/// Reads a page. A server outside the group may have built for it. Blocks.
+/// Reads a page. This also works on a server outside the group, which may have run builds for it.
+/// Blocks.
 pub fn read(config: &Config, group: &GroupName, query: &OutputQuery) -> Result<OutputPage, String> {
     let (page, settings) = (PageBuilder::new(query)?, config.groups.get(group));
     match settings
@@ -95,7 +91,8 @@ pub(crate) fn tail(group: &GroupName, settings: &GroupConfig, max_lines: usize) 
     lines
 }
 
-/// Returns the words that stand before a line of a task, a job or a build where the service's own lines have none.
+/// Returns the prefix for a line of a task, a job, a build or nginx. Lines of the service itself
+/// have none.
 pub fn label(line: &OutputLine) -> String {
     let has_label =
         matches!(line.source.as_str(), BUILD_SOURCE | NGINX_SOURCE) || line.source.contains(' ');
@@ -117,7 +114,6 @@ fn units(group: &GroupName, settings: Option<&GroupConfig>) -> Vec<String> {
     own.chain(task::patterns(group)).chain([build_log_unit(group)]).collect()
 }
 
-/// Page that is being filled.
 struct PageBuilder<'a> {
     query: &'a OutputQuery,
     pattern: Option<Regex>,
@@ -138,14 +134,14 @@ impl<'a> PageBuilder<'a> {
             // As `journalctl --grep` does.
             let ignores_case = !text.chars().any(char::is_uppercase);
             let built = RegexBuilder::new(text).case_insensitive(ignores_case).size_limit(PATTERN_BYTES_MAX).build();
-            // The lines before the last one draw the place of the mistake.
+            // Only the last line of the error is kept. The earlier ones draw the position of the
+            // mistake.
             let built = built.map_err(|error| error.to_string().rsplit("error: ").next().unwrap_or_default().to_owned());
             built.map_err(|error| format!("{text:?} is no regular expression: {error}. To find a sign such as ( or [, write \\ before it"))
         });
         Ok(Self { query, pattern: pattern.transpose()?, lines: Vec::new(), bytes: 0 })
     }
 
-    /// Adds a line if it is wanted.
     fn push_if_matching(&mut self, time_micros: Option<u64>, source: &str, text: &[u8]) {
         let mut text = strip_ansi_codes(&String::from_utf8_lossy(text));
         if text.len() > LINE_BYTES_MAX {

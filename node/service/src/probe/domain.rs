@@ -1,4 +1,5 @@
-//! Probe under the group's domain, for a service that accepts only its public name, or only HTTPS.
+//! Retries a probe with the group's domain as the host, for a service that accepts only its public
+//! name or only HTTPS.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,15 +12,17 @@ use baton_spec::service::{Readiness, ReadinessProbe};
 use super::probe;
 use crate::secrets::SecretRedactor;
 
-/// Probes of one instance. Clones share what they have learned.
+/// Sends the probes of one instance. Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct DomainProber {
-    /// Whether the service has rejected its own address, and not the domain. Django logs, and may mail, each request for another name.
+    /// Whether the service rejects its own address but accepts the domain. This is remembered
+    /// because Django logs, and may email, each request for another host.
     needs_domain: Arc<AtomicBool>,
 }
 
 impl DomainProber {
-    /// Like [`probe`]. If the service rejects a probe without `host`, asks as the site of the `domain` does for its users.
+    /// Like [`probe`]. If the service rejects a probe without a `host` header, retries with the
+    /// headers that a user request for `domain` would have.
     pub(crate) async fn probe(
         &self,
         ready: &Readiness,

@@ -1,9 +1,9 @@
-//! Words of an error page, for a message of one line.
+//! Extracts the visible text of an error page, for a one-line message.
 
-/// Elements whose content no reader sees.
 const INVISIBLE_ELEMENTS: [&str; 2] = ["style", "script"];
 
-/// Returns the text of a page without its HTML, or the first line of any other answer. The page may be cut short.
+/// Returns the text of an HTML page without its markup, or the first line of any other body. The
+/// page may be truncated.
 pub(super) fn visible_text(page: &str) -> String {
     if !page.trim_start().starts_with('<') {
         return page

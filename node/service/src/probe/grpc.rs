@@ -1,4 +1,4 @@
-//! Probe by gRPC's standard health service, `grpc.health.v1.Health`.
+//! Probes a service through gRPC's standard health service, `grpc.health.v1.Health`.
 
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Bytes;
@@ -13,10 +13,10 @@ use crate::command;
 use crate::secrets::SecretRedactor;
 use baton_rollout::agent::service::ProbeFailure;
 
-/// Bytes of an answer that are read. A real one has seven.
+/// A valid response has only seven bytes.
 const RESPONSE_BYTES_MAX: usize = 1024;
 
-/// Bytes before each message: whether it is compressed, and its length.
+/// Prefix of each gRPC message: a compression flag and the length.
 const FRAME_HEADER_BYTES: usize = 5;
 
 #[derive(Message)]
@@ -31,7 +31,7 @@ struct HealthCheckResponse {
     status: i32,
 }
 
-/// Asks `host:port` about the whole server, or `host:port/NAME` about one of its services.
+/// `target` is `host:port` for the whole server, or `host:port/NAME` for one of its services.
 pub(super) async fn probe(target: &str, secrets: &SecretRedactor) -> Result<(), ProbeFailure> {
     let (address, service) = target.split_once('/').unwrap_or((target, ""));
     Ok(check(connect(address).await?, address, service, secrets).await?)
@@ -65,7 +65,7 @@ async fn check(
         .collect()
         .await
         .map_err(|error| format!("{address}: {error}"))?;
-    // An answer without a message has its status among the headers.
+    // A response without a message has its status in the headers.
     let trailers = body.trailers().cloned().unwrap_or(head.headers);
     evaluate(&trailers, &body.to_bytes(), service)
         .map_err(|reason| command::truncate_line(&secrets.redact(&reason)))

@@ -1,4 +1,4 @@
-//! Probe by HTTP, over TCP or a unix socket.
+//! Probes a service by HTTP, over TCP or a unix socket.
 
 use std::num::NonZeroU16;
 
@@ -21,10 +21,10 @@ use crate::secrets::SecretRedactor;
 use baton_host::processes;
 use baton_host::user::ProcessUser;
 
-/// Bytes of a page in which its text is looked for. Error pages often begin with a long style sheet.
+/// How much of a page is searched for its text. Error pages often begin with a long style sheet.
 const BODY_BYTES_MAX: usize = 32 * 1024;
 
-/// Parts of the path of a page for logging in.
+/// Last path segments that indicate a login page.
 const LOGIN_PAGES: [&str; 5] = ["login", "log_in", "signin", "sign_in", "sign-in"];
 
 pub(super) async fn probe(
@@ -42,8 +42,9 @@ pub(super) async fn probe(
     evaluate(response, options, secrets).await.map_err(failure)
 }
 
-/// Returns whether the front page redirects to a login, as it does in a healthy application that is not public.
-/// A health check behind a login has not run, and any other redirect may lead to an installer.
+/// Returns whether the front page redirects to a login, as it does in a healthy private
+/// application. No other redirect counts: a health endpoint behind a login has not run, and another
+/// target may be an installer.
 fn redirects_to_login(address: &str, response: &Response<Incoming>) -> bool {
     let location = response.headers().get("location").and_then(|it| it.to_str().ok());
     let path = location.and_then(|it| it.split(['?', '#']).next()).unwrap_or_default();
@@ -54,10 +55,10 @@ fn redirects_to_login(address: &str, response: &Response<Incoming>) -> bool {
         && LOGIN_PAGES.contains(&page.strip_suffix(".php").unwrap_or(&page))
 }
 
-/// Answer whose body arrives as long as the task beside it runs.
+/// A response and its connection task. The body arrives only while that task is alive.
 pub(crate) type StreamingResponse = (Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>);
 
-/// Sends one `GET` on a connection of its own.
+/// Sends one `GET` on a new connection.
 pub(crate) async fn send(
     address: &str,
     options: &HttpProbeOptions,
@@ -72,7 +73,8 @@ pub(crate) async fn send(
         .into());
     }
     let authority = uri.authority().ok_or_else(|| format!("{address}: no host"))?;
-    // Another program may answer at the usual port, so only an address that names no port at all goes there.
+    // Another program may listen on the default port, so it is used only if the address names no
+    // port at all.
     let port = http_port(address).unwrap_or(default_port);
     port.parse::<NonZeroU16>().map_err(|_| {
         format!("{address}: the port \"{port}\" is not a number from 1 to 65535: check ready.http and the variable port")
@@ -101,12 +103,14 @@ pub(crate) async fn send(
         if error.is_parse() {
             return format!("{address} does not speak HTTP/1.1. For gRPC, write grpc under [ready], and else tcp or command ({})", error_with_source(&error)).into();
         }
-        // An engine accepts connections to a published port, even if nothing in the container listens there.
+        // An engine accepts connections to a published port, even if nothing in the container
+        // listens there.
         format!("{address} closes the connection without an answer; the service is still starting, or listens on another port ({})", error_with_source(&error)).into()
     })
 }
 
-/// Connects to a unix socket of the service. The daemon's own rights would also open those of Docker or of baton itself.
+/// Connects to a unix socket, and checks that it belongs to the service. The daemon's privileges
+/// would also open the sockets of Docker or of baton itself.
 async fn connect_to_service(
     path: &str,
     user: Option<ProcessUser>,
@@ -114,7 +118,8 @@ async fn connect_to_service(
     let failed = |error| connect_failure(&format!("{path}: "), &error);
     let stream = UnixStream::connect(path).await.map_err(failed)?;
     let listener = stream.peer_cred().map_err(failed)?;
-    // The credentials name whoever has begun to listen, which systemd does for a unit with a `.socket`.
+    // The peer credentials identify the process that called `listen`, which is systemd for a unit
+    // with a `.socket`.
     let is_socket_activated = || {
         listener.pid() == Some(1)
             && user
@@ -131,7 +136,8 @@ async fn connect_to_service(
     Ok(stream)
 }
 
-/// Returns whether `process` has the socket open to which `stream` leads, and no other socket listens under that name.
+/// Returns whether `process` holds the socket that `stream` is connected to, and no other socket
+/// listens on that path.
 fn owns_socket(process: u32, stream: &UnixStream) -> bool {
     /// Flag of a socket that accepts connections, in the kernel's table.
     const LISTENS: &str = "00010000";
@@ -175,7 +181,7 @@ async fn evaluate(
         .get("location")
         .and_then(|it| it.to_str().ok())
         .map(|it| secrets.redact(it));
-    // A secret may stand in the page as it is, or with HTML's escapes.
+    // A secret may appear in the page verbatim, or HTML-escaped.
     let text = secrets.redact(&error_page::visible_text(
         &secrets.redact(&read_body_prefix(response.into_body()).await),
     ));
@@ -204,7 +210,6 @@ async fn read_body_prefix(mut body: Incoming) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Returns hyper's error with its source, which gives the cause.
 fn error_with_source(error: &hyper::Error) -> String {
     match std::error::Error::source(error) {
         Some(source) => format!("{error}: {source}"),

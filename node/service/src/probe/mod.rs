@@ -1,7 +1,8 @@
-//! Probe of a service: one request, and the reason if it fails.
+//! Readiness probes: sends one request to a service, and explains why it failed.
 //!
-//! * `http`: the request; `tls`: its handshake; `page`: the words of an error page
-//! * `grpc`: the standard health service; `domain`: the second try under the name of the site
+//! - `http`: HTTP probes; `tls`: their handshake; `page`: the message in an error page
+//! - `grpc`: the standard gRPC health service
+//! - `domain`: a retry with the site's domain as the host
 
 pub(crate) mod domain;
 mod error_page;
@@ -23,12 +24,13 @@ use super::secrets::SecretRedactor;
 use baton_host::executable;
 use baton_host::user::ProcessUser;
 
-/// Probes a service once. `tree` is the release's directory. A command runs there as `user`, or else as the daemon's user, and
-/// a unix socket must be one of that user. A failure quotes none of the `secrets`.
+/// Probes a service once. `tree` is the release's directory. A command runs there as `user`, or as
+/// the daemon's user if that is `None`. A unix socket must belong to that user. Failures have the
+/// `secrets` redacted.
 ///
 /// # Errors
-/// Description of the failure, for people: `connection refused`, `status 503: <text of the page>`, `exit
-/// code 1: <last lines of output>`, `no answer in 2s`.
+/// A readable description, such as `connection refused`, `status 503: <text of the page>`,
+/// `exit code 1: <last lines of output>` or `no answer in 2s`.
 pub async fn probe(
     ready: &Readiness,
     tree: &Path,
@@ -71,7 +73,7 @@ async fn run(
     if exit.status.success() { Ok(()) } else { Err(exit.describe_redacted(secrets)) }
 }
 
-/// Returns why there is no connection, after these words.
+/// Converts a connection error into a probe failure whose message starts with `prefix`.
 fn connect_failure(prefix: &str, error: &std::io::Error) -> ProbeFailure {
     match error.kind() {
         std::io::ErrorKind::ConnectionRefused => {
@@ -105,7 +107,7 @@ mod tests {
         probe(&request, Path::new("/"), 5 * SECOND).await
     }
 
-    /// Answers each connection with `response`, whatever the request. Returns the address.
+    /// Starts a server that sends `response` on each connection. Returns its address.
     async fn server(response: &'static str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();

@@ -1,5 +1,5 @@
-//! TLS for probes. A probe asks whether the service on this server answers, and its certificate rarely names the address at which it
-//! is asked. So the certificate is not checked.
+//! TLS for probes. The certificate is not verified: a probe only checks that the service on this
+//! server responds, and the certificate rarely covers the address that the probe connects to.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::compat::{FuturesAsyncReadCompatExt as _, TokioAsyncReadCompatExt as _};
 
-/// Makes the handshake, and asks for the site that the header `host` names.
+/// Performs the handshake, with the `host` header as the server name.
 pub(super) async fn connect<S: AsyncRead + AsyncWrite + Send + Unpin>(
     stream: S,
     host: &str,

@@ -1,4 +1,5 @@
-//! Needs of a release. Only those are certain without which it cannot start.
+//! Detects the requirements of a release. A requirement is `Certain` only if the release cannot
+//! start without it.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -19,16 +20,17 @@ use crate::runtime;
 use baton_api::requirements::{Necessity, ReleaseRequirements};
 use baton_files::runnable::load_service_file;
 
-/// Programs and libraries of a release that are read.
+/// Limit on the executables and libraries of a release that are inspected.
 const FILES_MAX: usize = 200;
 
 /// Bytes of a script's first line that the kernel reads.
 const LINE_BYTES_MAX: u64 = 256;
 
-/// Directories that no release can be in.
+/// Directories that cannot contain a release.
 const SYSTEM_DIRS: [&str; 3] = ["/usr/bin/", "/usr/sbin/", "/bin/"];
 
-/// Returns the first word of each command. A job may fail without harm to the service, as it could before.
+/// Returns the executable of each command. That of a job is only `Likely`, because a job may fail
+/// without harm to the service.
 fn programs(spec: &ServiceSpec) -> impl Iterator<Item = (&str, Necessity)> {
     let probe = match &spec.ready.probe {
         ReadinessProbe::Command(command) => Some(command),
@@ -70,7 +72,8 @@ pub fn before_build(file: &ServiceFile) -> ReleaseRequirements {
     };
     let has_runtime = file.ships_runtime();
     for (program, necessity) in file.spec.iter().flat_map(programs) {
-        // The build may make a program of any other name, also in a virtual environment.
+        // The build may produce an executable of any other name, including one in a virtual
+        // environment.
         let is_external = program.starts_with('/') || is_well_known(program);
         if is_external
             && !(has_runtime
@@ -86,7 +89,7 @@ pub fn before_build(file: &ServiceFile) -> ReleaseRequirements {
     requirements
 }
 
-/// Returns the programs that a step of a build starts, as far as its words show them.
+/// Returns the executables that a build step runs, as far as its arguments show them.
 fn programs_of_step(command: &[String]) -> Vec<&str> {
     match command {
         [shell, option, line] if shell.ends_with("sh") && option.ends_with('c') => {
@@ -98,7 +101,7 @@ fn programs_of_step(command: &[String]) -> Vec<&str> {
     }
 }
 
-/// Returns what the server needs that runs a build.
+/// Returns the requirements of the server that runs a build.
 pub fn for_build(file: &ServiceFile, build: &BuildSpec) -> ReleaseRequirements {
     let mut requirements =
         ReleaseRequirements { packages: build.packages.clone(), ..ReleaseRequirements::default() };
@@ -116,7 +119,7 @@ pub fn for_build(file: &ServiceFile, build: &BuildSpec) -> ReleaseRequirements {
         .enumerate()
         .filter(|(_, program)| is_well_known(program) && !is_bundled(file, program))
     {
-        // An earlier step, or a variable PATH of the group, may bring it.
+        // An earlier step, or the group's `PATH` variable, may provide it.
         add_program(
             &mut requirements,
             program,
@@ -126,7 +129,7 @@ pub fn for_build(file: &ServiceFile, build: &BuildSpec) -> ReleaseRequirements {
     requirements
 }
 
-/// Returns what the servers need for the release with these files. Blocks.
+/// Returns the requirements of the release whose files are in `tree`. Blocks.
 pub fn for_release(spec: &ServiceSpec, tree: &Path) -> ReleaseRequirements {
     let packages = load_service_file(tree).map(|it| it.runtime.packages).unwrap_or_default();
     let mut scanner = DependencyScanner {
@@ -142,7 +145,7 @@ pub fn for_release(spec: &ServiceSpec, tree: &Path) -> ReleaseRequirements {
     scanner.requirements
 }
 
-/// Way through the programs of a release, and the libraries that it has for them.
+/// Follows the executables of a release to their interpreters and libraries.
 struct DependencyScanner<'a> {
     tree: &'a Path,
     spec: &'a ServiceSpec,
@@ -150,7 +153,6 @@ struct DependencyScanner<'a> {
     visited: BTreeSet<PathBuf>,
 }
 
-/// Demands of one file in the format ELF.
 #[derive(Default)]
 struct ElfDependencies {
     processor: Option<&'static str>,
@@ -175,7 +177,7 @@ impl DependencyScanner<'_> {
         }
     }
 
-    /// Returns the real place of a file of the release.
+    /// Returns the canonical path of a file; `None` unless it is inside the release.
     fn resolve_in_tree(&self, path: &Path) -> Option<PathBuf> {
         path.canonicalize().ok().filter(|resolved| {
             resolved.is_file()
@@ -200,7 +202,7 @@ impl DependencyScanner<'_> {
                 .split_whitespace()
                 .filter(|it| !it.starts_with('-'));
             match (args.next(), args.next()) {
-                // A variable PATH may lead elsewhere.
+                // A custom `PATH` may resolve it elsewhere.
                 (Some("/usr/bin/env"), Some(program)) if !program.contains('=') => {
                     self.scan_program(program, Necessity::Likely)
                 }
@@ -218,7 +220,7 @@ impl DependencyScanner<'_> {
             .or(processor.filter(|_| necessity == Necessity::Certain).map(str::to_owned));
         self.requirements.glibc = self.requirements.glibc.max(glibc);
         let origin = path.parent().unwrap_or(&path).to_string_lossy();
-        // The loader may also look in these, and in those of a variable.
+        // The loader may also search absolute run paths, and `LD_LIBRARY_PATH`.
         let has_other_search_paths = directories.iter().any(|it| !it.contains("ORIGIN"))
             || self.spec.processes().any(|it| it.env.contains_key("LD_LIBRARY_PATH"));
         let bundled = directories.iter().map(|directory| {

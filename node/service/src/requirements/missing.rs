@@ -1,5 +1,6 @@
-//! Needs of a release that this server does not meet. Any member may ask, so this reads only the system's lists, and runs only
-//! programs of a fixed list, without rights.
+//! Finds the requirements of a release that this server does not meet. Any member may request this
+//! check, so it only reads system lists, and only runs executables from a fixed list, without
+//! privileges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ use tokio::process::Command;
 use super::SYSTEM_PATH;
 use baton_api::requirements::{Necessity, ReleaseRequirements};
 
-/// Processors as the kernel and qemu call them, and the images that each runs. The first is its own kind.
+/// Each CPU as the kernel and qemu name it, with the image architectures that it runs. The first
+/// one is native.
 const ARCHITECTURES: [(&str, &[&str]); 7] = [
     ("x86_64", &["amd64", "386"]),
     ("aarch64", &["arm64", "arm"]),
@@ -27,7 +29,8 @@ const ARCHITECTURES: [(&str, &[&str]); 7] = [
 /// Directory with a file for each emulator that the kernel uses.
 const EMULATORS: &str = "/proc/sys/fs/binfmt_misc";
 
-/// Programs with Debian's packages for them. Any other one is taken for the name of its package.
+/// Well-known executables with their Debian packages. For any other executable, the package is
+/// assumed to have the same name.
 const PACKAGES: [(&str, &str); 20] = [
     ("node", "nodejs"),
     ("npm", "npm"),
@@ -54,37 +57,36 @@ const PACKAGES: [(&str, &str); 20] = [
 /// Runtimes of the system whose versions are compared.
 const VERSIONED_RUNTIMES: [&str; 5] = ["node", "python3", "ruby", "java", "php"];
 
-/// Time for a program to answer.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// User and group that own nothing.
 const NOBODY: u32 = 65534;
 
-/// Names of one kind that are looked for.
+/// Limit on the names that are checked, per kind of requirement.
 const NAMES_MAX: usize = 200;
 
-/// List of dpkg, and directories in which the loader looks without its cache.
+/// dpkg's package list, and the directories that the loader searches without its cache.
 const DPKG_STATUS: &str = "/var/lib/dpkg/status";
 const LIBRARY_DIRS: [&str; 4] = ["/lib", "/usr/lib", "/lib64", "/usr/lib64"];
 
-/// Answer of one server.
+/// Result of the check on one server.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RequirementsReport {
-    /// Things without which the release cannot run, with the way to get them.
+    /// Message that lists what is missing for sure, and how to install it.
     pub certain: Option<String>,
-    /// Things that it may need.
+    /// Warnings about missing things that the release may need.
     pub doubts: Vec<String>,
-    /// First two numbers of the version of each runtime that the release takes from the system.
+    /// Major and minor version of each runtime that the release takes from the system.
     pub versions: BTreeMap<String, String>,
 }
 
-/// Returns whether a program is a runtime or a tool, which no build makes.
+/// Returns whether `program` is a well-known runtime or tool, which no build produces.
 pub(super) fn is_well_known(program: &str) -> bool {
     PACKAGES.iter().any(|(it, _)| *it == program)
 }
 
-/// Returns the kinds of programs that run here, the server's own first. Empty if that is not known.
+/// Returns the architectures whose executables run here, the native one first. Empty if unknown.
 pub fn supported_architectures() -> Vec<String> {
     let uname = rustix::system::uname();
     let own = ARCHITECTURES.iter().find(|(name, _)| name.as_bytes() == uname.machine().to_bytes());
@@ -96,7 +98,7 @@ pub fn supported_architectures() -> Vec<String> {
 }
 
 fn find_executable(program: &str) -> Option<PathBuf> {
-    // Without systemd, a service gets the daemon's own.
+    // Without systemd, a service inherits the daemon's `PATH`.
     let own = std::env::var_os("PATH").unwrap_or_default();
     let directories = SYSTEM_PATH.map(PathBuf::from).into_iter().chain(std::env::split_paths(&own));
     directories.map(|it| it.join(program)).find(|it| it.is_absolute() && it.is_file())
@@ -112,7 +114,8 @@ async fn run_unprivileged(program: &str, argument: &str) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Returns the first two numbers of the first version in a text. Node.js changes only with the first.
+/// Returns the major and minor number of the first version in `text`. For Node.js and Java, only
+/// the major number matters.
 fn parse_version(program: &str, text: &str) -> Option<String> {
     let version =
         text.split(|it: char| !it.is_ascii_digit() && it != '.').find(|it| it.contains('.'))?;
@@ -126,7 +129,7 @@ fn parse_version(program: &str, text: &str) -> Option<String> {
     )
 }
 
-/// Returns the names of the installed packages in the list of dpkg, and those that they provide.
+/// Returns the installed packages in dpkg's status file, and the names that they provide.
 pub(super) fn installed_packages(list: &str) -> BTreeSet<&str> {
     let present = list.split("\n\n").filter(|paragraph| {
         paragraph.lines().any(|line| line.starts_with("Status: ") && line.ends_with(" installed"))
@@ -146,7 +149,6 @@ pub(super) fn package_of(library: &str) -> String {
     format!("{name}{dash}{number}").to_lowercase().replace('_', "-")
 }
 
-/// Thing that is missing.
 struct MissingItem {
     name: String,
     package: String,
@@ -182,7 +184,7 @@ fn describe(verb: &str, items: &[&MissingItem]) -> Option<String> {
 }
 
 impl RequirementsReport {
-    /// Compares this server with the needs of a `subject`, such as "the release".
+    /// Checks the requirements of a `subject`, such as "the release", against this server.
     pub async fn check(subject: &str, requirements: &ReleaseRequirements) -> Self {
         let (mut items, mut found) = (Vec::new(), Self::default());
         for (program, need) in requirements.programs.iter().take(NAMES_MAX) {
@@ -206,7 +208,7 @@ impl RequirementsReport {
                 found.versions.extend(version.map(|it| (name.to_owned(), it)));
             }
         }
-        // Without glibc's list, nothing is known about libraries.
+        // Without the output of glibc's `ldconfig`, nothing is known about libraries.
         if !requirements.libraries.is_empty()
             && let Some(list) = run_unprivileged("ldconfig", "-p").await
         {
@@ -228,7 +230,7 @@ impl RequirementsReport {
             let list = tokio::fs::read(DPKG_STATUS).await.unwrap_or_default();
             let (list, listed) =
                 (String::from_utf8_lossy(&list), requirements.packages.iter().take(NAMES_MAX));
-            // Other systems have other names.
+            // Distributions without dpkg have other package names.
             let (present, need) = (
                 installed_packages(&list),
                 if list.trim().is_empty() { Necessity::Likely } else { Necessity::Certain },

@@ -1,12 +1,14 @@
-//! Needs that a release has of a server beyond baton: a processor, programs, shared libraries and packages.
+//! What a release requires of a server besides baton: a CPU architecture, executables, shared
+//! libraries and packages.
 //!
-//! * [`detection`]: finds these in a release, or in its `baton.toml` before the build; [`missing`]: compares them with this server
+//! - [`detection`]: finds the requirements in a release, or in its `baton.toml` before the build
+//! - [`missing`]: checks them against this server
 
 pub mod detection;
 pub mod missing;
 #[cfg(test)]
 mod tests;
 
-/// Directories in which systemd looks for a program.
+/// Directories in which systemd looks for an executable.
 pub(crate) const SYSTEM_PATH: [&str; 6] =
     ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];

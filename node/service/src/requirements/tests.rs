@@ -1,3 +1,5 @@
+//! Tests for detecting the requirements of a release and checking them against this server.
+
 use std::fs;
 
 use baton_spec::service::parse;

@@ -1,6 +1,7 @@
-//! Secrets of this server's services, so that no report quotes them.
+//! Redacts the secrets of this server's services from reports.
 //!
-//! Reports reach every server, the audit log, the web page and notifications. The values stay in the daemon's memory.
+//! Reports reach every server, the audit log, the web page and notifications. The secret values
+//! stay in the daemon's memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -13,19 +14,19 @@ use super::env_files::interpretations;
 use super::systemd::environment::ENV_OUTPUT_DIR;
 use baton_host::config::UnitEnvironment;
 
-/// Length from which a value is hidden. Shorter ones, such as `true` or `8000`, are parts of ordinary text.
+/// Shorter values, such as `true` or `8000`, are not redacted, because they occur in ordinary text.
 const VALUE_BYTES_MIN: usize = 6;
 
-/// Characters by which the beginning of a longer value is recognized, because a program may have cut it.
+/// A long value is recognized by a prefix of this length, because a program may have truncated it.
 const PREFIX_CHARS: usize = 32;
 
-/// Bytes of a file that are read. systemd takes no larger credential.
+/// Limit on what is read from a file. systemd accepts no larger credential.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Number of values above which those that no file has any more are forgotten.
+/// Above this number of values, those that are in no file any more are forgotten.
 const REMEMBERED_MAX: usize = 20_000;
 
-/// Secrets of all services of a server. Clones share them.
+/// Knows the secrets of all services of a server. Clones share their state.
 #[derive(Clone, Default)]
 pub struct SecretRedactor(Arc<Mutex<KnownSecrets>>);
 
@@ -35,14 +36,14 @@ struct KnownSecrets {
     env_files: BTreeSet<PathBuf>,
     /// Credentials, by name and path.
     credentials: BTreeSet<(String, PathBuf)>,
-    /// Variables that the mesh has given since the daemon started, each with its name.
+    /// Name and value of each variable that the mesh has provided since the daemon started.
     mesh_variables: BTreeSet<(String, String)>,
-    /// Name of each value. A process still has its values after their file has changed, so earlier ones stay.
+    /// Old values are kept, because a process still has them after their file has changed.
     names_by_value: BTreeMap<String, String>,
 }
 
 impl SecretRedactor {
-    /// Returns the secrets that these settings name.
+    /// Registers the files and credentials that `environments` name.
     pub fn new<'a>(environments: impl Iterator<Item = &'a UnitEnvironment>) -> Self {
         let mut known = KnownSecrets::default();
         for UnitEnvironment { file, command, credentials, .. } in environments {
@@ -53,22 +54,21 @@ impl SecretRedactor {
         Self(Arc::new(Mutex::new(known)))
     }
 
-    /// Adds files with lines `NAME=value`, and remembers the values that all files have now.
+    /// Adds files with `NAME=value` lines, and remembers the current values of all files.
     pub fn add_files(&self, files: impl IntoIterator<Item = PathBuf>) {
         let mut known = self.lock();
         known.env_files.extend(files);
         known.refresh();
     }
 
-    /// Remembers the values of variables, by their names.
     pub fn add_values<'a>(&self, variables: impl Iterator<Item = (&'a String, &'a str)>) {
         self.lock()
             .mesh_variables
             .extend(variables.map(|(name, value)| (name.clone(), value.to_owned())));
     }
 
-    /// Replaces each secret in a text by its name, such as `${STRIPE_KEY}`. Shorten the text only afterward.
-    /// It also drops the codes of colors, which may stand inside a secret.
+    /// Replaces each secret in `text` by its name, such as `${STRIPE_KEY}`. Truncate the text only
+    /// afterward. Also strips color codes, which may appear inside a secret.
     pub fn redact(&self, text: &str) -> String {
         let redacted = self.replace_secrets(text);
         if redacted.contains('\u{1b}') {
@@ -93,7 +93,7 @@ impl SecretRedactor {
         let (mut redacted, mut done) = (String::new(), 0);
         for (range, name) in found {
             if range.end > done {
-                // Of two values that overlap, nothing stands between.
+                // If two values overlap, there is no text between them.
                 redacted.extend([text.get(done..range.start).unwrap_or_default(), "${", name, "}"]);
                 done = range.end;
             }
@@ -101,7 +101,7 @@ impl SecretRedactor {
         redacted + text.get(done..).unwrap_or_default()
     }
 
-    /// A panic leaves the values usable, because each of them is added in one step.
+    /// Ignores poisoning: each value is added in a single step, so a panic leaves the data usable.
     fn lock(&self) -> MutexGuard<'_, KnownSecrets> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -121,7 +121,8 @@ impl KnownSecrets {
             .chain(credentials)
             .chain(self.mesh_variables.clone())
         {
-            // A report may have only the last lines of a key. Logs in JSON, and most languages, print escapes.
+            // A report may contain only the last lines of a key. JSON logs, and most languages,
+            // print values with escapes.
             let json = serde_json::Value::from(value.trim()).to_string();
             let escaped = json.get(1..json.len() - 1).unwrap_or_default();
             let forms = value.lines().chain([value.as_str(), escaped]).map(str::trim);
@@ -132,7 +133,8 @@ impl KnownSecrets {
     }
 }
 
-/// Returns the text of a file, or of each file in a directory. A service cannot have got what the daemon cannot read.
+/// Returns the text of a file, or of each file in a directory. Unreadable files are skipped: a
+/// service cannot have received what the daemon cannot read.
 fn read_texts(path: &Path) -> Vec<String> {
     let files: Vec<_> = match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
@@ -147,7 +149,7 @@ fn read_texts(path: &Path) -> Vec<String> {
     files.iter().filter(|file| file.is_file()).filter_map(text).collect()
 }
 
-/// Returns the places at which a text has a value, or a long beginning of it.
+/// Returns the ranges of `text` that contain `value`, or a long prefix of it.
 fn find_occurrences(text: &str, value: &str) -> Vec<Range<usize>> {
     let prefix: String = value.chars().take(PREFIX_CHARS).collect();
     let (mut ranges, mut from) = (Vec::new(), 0);
@@ -155,7 +157,7 @@ fn find_occurrences(text: &str, value: &str) -> Vec<Range<usize>> {
         let same = text.get(start..).unwrap_or_default().chars().zip(value.chars());
         let bytes: usize = same.take_while(|(a, b)| a == b).map(|(a, _)| a.len_utf8()).sum();
         ranges.push(start..start + bytes);
-        // The whole value may begin inside of a part that only looks like its beginning.
+        // The full value may start inside a match that is only a prefix.
         let first = value.chars().next().map_or(1, char::len_utf8);
         from = start + if bytes == value.len() { bytes } else { first };
     }

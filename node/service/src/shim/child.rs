@@ -1,4 +1,4 @@
-//! First process of the service: how it is started, found again and signaled.
+//! The service's main process: spawns it, adopts it from an earlier shim, and signals it.
 
 use std::future::pending;
 use std::io::{self, Write};
@@ -22,7 +22,7 @@ use super::message::{Containment, RunningService, StartParams};
 use super::output::ServiceOutput;
 use super::record::{ChildRecord, StartRecord};
 
-/// Interval for checking an adopted child. The kernel reports its end to its parent alone.
+/// An adopted child must be polled, because the kernel reports an exit only to the parent.
 const ADOPTED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct MainProcess {
@@ -31,7 +31,6 @@ pub(super) struct MainProcess {
     handle: OwnedFd,
 }
 
-/// Parameters of a start.
 pub(super) struct SpawnParams<'a> {
     pub dir: &'a Path,
     pub start: StartParams,
@@ -43,7 +42,7 @@ pub(super) struct SpawnParams<'a> {
 impl MainProcess {
     pub fn spawn(params: SpawnParams<'_>) -> io::Result<Self> {
         let mut launcher = launcher_command(&params)?.spawn()?;
-        // From here on an early return closes the launcher's stdin, and the launcher ends by itself.
+        // From here on, an early return closes the launcher's stdin, which makes the launcher exit.
         let stdin = launcher.stdin.take().ok_or_else(|| io::Error::other("no stdin"))?;
         let identity = ProcessIdentity::from_pid(launcher.id())?;
         let handle = open_pidfd(launcher.id())?.ok_or_else(|| io::Error::other("gone at once"))?;
@@ -60,7 +59,8 @@ impl MainProcess {
         Ok(Self { started, adopted: false, handle })
     }
 
-    /// Takes over the child of an earlier shim, if the child still lives.
+    /// Adopts the child of an earlier shim. The inner `Err` returns `started` if the child has
+    /// exited.
     pub fn adopt(started: StartRecord) -> io::Result<Result<Self, StartRecord>> {
         match started.identity.open()? {
             Some(handle) => Ok(Ok(Self { started, adopted: true, handle })),
@@ -73,11 +73,12 @@ impl MainProcess {
     }
 
     pub fn signal(&self, signal: Signal) {
-        // This fails only if the process has ended, which is noticed elsewhere.
+        // This fails only if the process has exited, which is detected elsewhere.
         let _ = kernel::signal_process(&self.handle, signal);
     }
 
-    /// Waits for the end of an adopted child. The end of the shim's own children is reported by SIGCHLD.
+    /// Waits for an adopted child to exit. Never returns for the shim's own child, whose exit
+    /// arrives as SIGCHLD.
     pub async fn wait_if_adopted(&self) {
         if !self.adopted {
             pending::<()>().await;
@@ -100,14 +101,14 @@ impl MainProcess {
 }
 
 impl StartRecord {
-    /// Returns the time since a start in this boot.
+    /// Returns the time since the start. Valid only within the same boot.
     pub fn age(&self) -> Duration {
         since_boot().saturating_sub(self.at)
     }
 }
 
 fn launcher_command(params: &SpawnParams<'_>) -> io::Result<Command> {
-    // The link leads to this very program, even after its file was replaced or deleted.
+    // This link reaches the running binary, even after its file was replaced or deleted.
     let mut command = Command::new("/proc/self/exe");
     command.arg0("baton").args(["shim", "--launch"]).env_clear().stdin(Stdio::piped());
     command.env(MARKER_VAR, params.dir);
@@ -123,7 +124,7 @@ fn send_launch(mut stdin: ChildStdin, started: &StartRecord) -> io::Result<()> {
     stdin.write_all(&codec::encode(&launch))
 }
 
-/// Returns whether the process has ended. Its handle can be read from then on.
+/// A pidfd becomes readable when its process exits.
 fn has_exited(handle: &OwnedFd) -> bool {
     let mut fds = [PollFd::new(handle, PollFlags::IN)];
     poll(&mut fds, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)

@@ -1,4 +1,5 @@
-//! Handle of the daemon on a service. Asks the service's shim, and starts one if there is none.
+//! The daemon's client for a shim. Sends requests to a service's shim, and starts the shim if none
+//! is running.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -23,69 +24,59 @@ use super::message::{
 /// Timeout for a shim to start and open its socket.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for an answer that needs no waiting.
+/// Timeout for requests that the shim can answer immediately.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time that a shim gets, after the grace period, to kill a service and to report it.
+/// Extra time after the grace period for the shim to kill the service and respond.
 const STOP_MARGIN: Duration = Duration::from_secs(15);
 
-/// Pause between two attempts to reach a shim that starts.
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Pauses between attempts to subscribe.
 const RESUBSCRIBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), RESUBSCRIBE_DELAY_MAX);
 
-/// Longest pause between two attempts to subscribe.
 const RESUBSCRIBE_DELAY_MAX: Duration = Duration::from_secs(2);
 
-/// Events that nobody has taken yet. The shim holds back the others.
+/// Capacity of the event channel. The shim holds back further events.
 const QUEUED_EVENTS_MAX: usize = 16;
 
-/// Reason why a shim could not be asked, or did not do what was asked.
+/// Failure of a request to a shim.
 #[derive(Debug, thiserror::Error)]
 pub enum ShimError {
     /// The shim could not be started.
     #[error("the shim of {dir} does not start: {cause}")]
-    StartFailed {
-        /// Directory of the shim.
-        dir: String,
-        /// Error that was seen.
-        cause: String,
-    },
-    /// The connection failed or broke. Whether the request was carried out is unknown, and it can be sent
-    /// again.
+    StartFailed { dir: String, cause: String },
+    /// The connection failed or broke. Whether the request was carried out is unknown, and it can
+    /// be sent again.
     #[error("the connection to the service's shim broke: {0}")]
     Disconnected(#[from] io::Error),
     /// The shim did not answer in time. Whether the request was carried out is unknown.
     #[error("the service's shim did not answer within {0:?}")]
     Timeout(Duration),
-    /// The shim refused.
     #[error(transparent)]
     Rejected(#[from] ShimRejection),
-    /// The shim sent an answer that does not fit the request.
+    /// The response does not match the request.
     #[error("the service's shim sent an unexpected answer; it may be of another version of baton")]
     Unexpected,
 }
 
-/// Program that runs a shim. It passes the arguments after the word `shim` on to
+/// Binary that runs a shim. It must pass the arguments after `shim` to
 /// [`shim::main`](super::shim::main).
 #[derive(Clone, Debug)]
 pub struct ShimCommand {
-    /// Path of the program.
     pub program: PathBuf,
-    /// Arguments between `--dir DIR --detach` and the end, such as `--process-tree`.
+    /// Extra arguments after `--dir DIR --detach`, such as `--process-tree`.
     pub options: Vec<OsString>,
 }
 
 impl Default for ShimCommand {
-    /// Returns this very program, even if its file was replaced meanwhile.
+    /// Uses the running binary, even if its file has been replaced.
     fn default() -> Self {
         Self { program: "/proc/self/exe".into(), options: Vec::new() }
     }
 }
 
 impl ShimCommand {
-    /// Returns the program for the run of a job, whose further processes outlive the first one.
+    /// Returns the command for a job's shim, which lets other processes outlive the main one.
     pub(crate) fn for_jobs(&self) -> Self {
         Self {
             program: self.program.clone(),
@@ -97,16 +88,16 @@ impl ShimCommand {
 /// Event of a service or its shim, see [`ServiceHandle::events`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShimUpdate {
-    /// The subscription has begun, now or again. The status includes what happened meanwhile.
+    /// The subscription started or resumed. The status reflects any events that were missed.
     Connected(Box<ShimStatus>),
     /// The service has ended.
     Exited(Box<ExitReport>),
-    /// The shim cannot be reached. Attempts go on.
+    /// The shim is unreachable. The handle keeps reconnecting.
     Disconnected(String),
 }
 
-/// Handle of a service on this host. Clones refer to the same service. The shim holds all state, so a handle
-/// that is made after a restart of the daemon is as good as the one before.
+/// Handle to a service on this host. Clones refer to the same service. The shim holds all state, so
+/// a handle created after a daemon restart works just as well.
 #[derive(Clone, Debug)]
 pub struct ServiceHandle {
     dir: PathBuf,
@@ -114,29 +105,28 @@ pub struct ServiceHandle {
 }
 
 impl ServiceHandle {
-    /// Returns a handle for the directory `dir`. Starts nothing yet.
+    /// Does not start anything yet.
     pub fn new(dir: impl Into<PathBuf>, shim: ShimCommand) -> Self {
         Self { dir: dir.into(), shim }
     }
 
-    /// Returns the shim's directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Starts a shim if there is none. It adopts the child of an earlier shim.
+    /// Starts a shim if none is running. A new shim adopts the child of an earlier one.
     ///
     /// # Errors
-    /// [`ShimError::StartFailed`]; [`ShimError::Timeout`] if the shim hangs.
+    /// [`ShimError::StartFailed`], or [`ShimError::Timeout`] if the shim hangs.
     pub async fn ensure_shim(&self) -> Result<ShimStatus, ShimError> {
         drop(self.connect_or_start().await?);
         self.status().await
     }
 
-    /// Starts the service, unless it is already running, and returns its process id.
+    /// Starts the service unless it is already running, and returns its process id.
     ///
     /// # Errors
-    /// [`ShimRejection::AlreadyRunning`] when something else runs; all others of [`ShimError`].
+    /// [`ShimRejection::AlreadyRunning`] if it runs with another release or other parameters.
     pub async fn start(&self, start: StartParams) -> Result<u32, ShimError> {
         match self.send_request(&ShimRequest::Start(Box::new(start)), RESPONSE_TIMEOUT).await? {
             ShimResponse::Started { pid } => Ok(pid),
@@ -144,11 +134,9 @@ impl ServiceHandle {
         }
     }
 
-    /// Ends the service with all that it started, and returns when nothing is left. Sends `signal` first (15 is
-    /// SIGTERM), and SIGKILL after `grace`. `None` if it has never run.
-    ///
-    /// # Errors
-    /// See [`ShimError`].
+    /// Stops the service and every process that it started, and returns once all have exited. Sends
+    /// `signal` first (15 is SIGTERM), and SIGKILL after `grace`. Returns `None` if the service
+    /// never ran.
     pub async fn stop(
         &self,
         signal: i32,
@@ -161,10 +149,6 @@ impl ServiceHandle {
         }
     }
 
-    /// Returns the status.
-    ///
-    /// # Errors
-    /// See [`ShimError`].
     pub async fn status(&self) -> Result<ShimStatus, ShimError> {
         match self.send_request(&ShimRequest::Status, RESPONSE_TIMEOUT).await? {
             ShimResponse::Status(status) => Ok(*status),
@@ -172,7 +156,7 @@ impl ServiceHandle {
         }
     }
 
-    /// Returns the number of the processes that are left of a run that has ended.
+    /// Returns how many processes remain from a finished run.
     pub(crate) async fn stray_count(&self) -> Result<u32, ShimError> {
         match self.send_request(&ShimRequest::Strays, RESPONSE_TIMEOUT).await? {
             ShimResponse::Strays(count) => Ok(count),
@@ -180,10 +164,7 @@ impl ServiceHandle {
         }
     }
 
-    /// Returns the last lines that the service wrote, the oldest first.
-    ///
-    /// # Errors
-    /// See [`ShimError`].
+    /// Returns the service's last lines of output, oldest first.
     pub async fn tail(&self, lines: u32) -> Result<Vec<String>, ShimError> {
         match self.send_request(&ShimRequest::Tail { lines }, RESPONSE_TIMEOUT).await? {
             ShimResponse::Lines(lines) => Ok(lines),
@@ -191,7 +172,7 @@ impl ServiceHandle {
         }
     }
 
-    /// Returns the events of the service until the receiver is dropped. A shim that is gone is started again.
+    /// Streams the service's events until the receiver is dropped. Restarts the shim if it is gone.
     pub fn events(&self) -> mpsc::Receiver<ShimUpdate> {
         let (events, receiver) = mpsc::channel(QUEUED_EVENTS_MAX);
         let handle = self.clone();
@@ -212,7 +193,7 @@ impl ServiceHandle {
             if events.send(ShimUpdate::Disconnected(lost.to_string())).await.is_err() {
                 return;
             }
-            // A subscription that held for a while deserves a quick attempt.
+            // After a long-lived subscription, reconnect quickly.
             if started.elapsed() > RESUBSCRIBE_DELAY_MAX {
                 backoff.reset();
             }
@@ -278,7 +259,7 @@ impl ServiceHandle {
     }
 }
 
-/// Connects by way of the directory's descriptor, because the path of a socket is limited to 107 bytes.
+/// Connects through the directory's descriptor, because a socket path is limited to 107 bytes.
 async fn connect(dir: &Path) -> io::Result<UnixStream> {
     let handle = File::open(dir)?;
     let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", handle.as_raw_fd());

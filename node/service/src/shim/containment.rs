@@ -1,9 +1,10 @@
-//! Grouping of a service's processes, so that all of them can be found and ended.
+//! Tracks all processes of a service, so that they can be found and killed.
 //!
-//! Where cgroup v2 can be written to, the service has a cgroup of its own, which no fork and no `setsid`
-//! leaves. Elsewhere its processes are known by descent and by a mark in their environment. The shim is their
-//! subreaper, so that orphans become its children and not those of process 1. The mark finds processes whose
-//! shim was killed. Process ids of dead processes are never trusted, because the kernel reuses them.
+//! If cgroup v2 is writable, the service gets its own cgroup, which neither `fork` nor `setsid`
+//! escapes. Otherwise its processes are identified by ancestry and by a marker in their
+//! environment. The shim is their subreaper, so orphans become its children instead of PID 1's. The
+//! marker finds processes whose shim was killed. The id of a dead process is never trusted, because
+//! the kernel reuses ids.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,32 +17,32 @@ use super::identity::{ProcStat, to_pid};
 use super::message::Containment;
 use baton_base::collect::CollectTree as _;
 
-/// Levels of cgroups below the service's own that are searched. Deeper ones exist only where somebody wants to
-/// hide.
+/// How many levels below the service's cgroup are searched. Deeper levels exist only if somebody is
+/// trying to hide.
 const CGROUP_DEPTH_MAX: usize = 8;
 
-/// Generations of parents that are followed from a process. The limit is for a `/proc` that changes while it is
-/// read.
+/// How many ancestors of a process are followed. The limit guards against `/proc` changing while it
+/// is read.
 const ANCESTORS_MAX: usize = 64;
 
-/// Cgroup, right below the root, that holds those of all services of this host.
+/// Top-level cgroup that contains the cgroups of all services on this host.
 const PARENT_CGROUP: &str = "baton";
 
-/// Environment variable with the shim's directory, which marks processes.
+/// Environment variable that marks a service's processes. Its value is the shim's directory.
 pub(super) const MARKER_VAR: &str = "BATON_SHIM";
 
-/// Processes of one service.
+/// Identifies the processes of one service when there is no cgroup.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ProcessFamily<'a> {
-    /// Directory of the shim, which marks the processes.
+    /// The shim's directory, which is the value of [`MARKER_VAR`].
     pub dir: &'a Path,
-    /// First process of the service, while it is known to live.
+    /// The service's main process, while it is known to be alive.
     pub main_pid: Option<u32>,
 }
 
 impl Containment {
-    /// Creates a cgroup for the service of the directory `dir`, or falls back to the process tree. The shim
-    /// moves itself to a leaf beside the service's.
+    /// Creates a cgroup for the service in `dir`, or falls back to the process tree. The shim moves
+    /// itself into a sibling of the service's cgroup.
     pub(super) fn set_up(dir: &Path) -> Self {
         match create_cgroup(dir) {
             Ok(service) => Self::Cgroup(service),
@@ -49,8 +50,8 @@ impl Containment {
         }
     }
 
-    /// Creates the service's cgroup again if somebody has removed it while it was empty, as systemd does below
-    /// a unit that it stops.
+    /// Recreates the service's cgroup if it was removed while empty, as systemd does below a unit
+    /// that it stops.
     pub(super) fn recreate_cgroup(&mut self) {
         let Self::Cgroup(service) = self else { return };
         if let Err(error) = fs::create_dir_all(&*service) {
@@ -60,7 +61,7 @@ impl Containment {
         }
     }
 
-    /// File to which a process writes `0` to enter.
+    /// Returns the file to which a process writes `0` to join the service's cgroup.
     pub(super) fn cgroup_procs_file(&self) -> Option<PathBuf> {
         match self {
             Self::Cgroup(dir) => Some(dir.join("cgroup.procs")),
@@ -83,7 +84,7 @@ impl Containment {
     /// Sends `signal` to every process of the service.
     pub(super) fn signal_all(&self, family: ProcessFamily<'_>, signal: Signal) {
         for pid in self.members(family).into_iter().filter_map(to_pid) {
-            // A process that has ended meanwhile needs no signal. The caller checks again anyway.
+            // Ignore errors: the process may have exited meanwhile, and the caller checks again.
             let _ = kill_process(pid, signal);
         }
     }
@@ -117,8 +118,9 @@ impl Containment {
     }
 }
 
-/// Creates the cgroup outside of the daemon's, which may be killed as a whole, by a service manager or for lack
-/// of memory. If only the daemon's is writable, creates it there.
+/// Creates the cgroup outside the daemon's, because a service manager or the OOM killer may kill
+/// the daemon's cgroup as a whole. Falls back to a child of the daemon's cgroup if only that one is
+/// writable.
 fn create_cgroup(dir: &Path) -> Result<PathBuf, String> {
     let (mount, own) = current_cgroup()?;
     let name = blake3::hash(dir.as_os_str().as_encoded_bytes()).to_hex();
@@ -126,7 +128,7 @@ fn create_cgroup(dir: &Path) -> Result<PathBuf, String> {
     let parent_cgroup = mount.join(PARENT_CGROUP);
     remove_empty_cgroups(&parent_cgroup);
     enter_cgroup(&parent_cgroup.join(name))
-        // Another shim may have removed it as a cgroup without processes.
+        // Retry, because another shim may have removed the cgroup while it was still empty.
         .or_else(|_| enter_cgroup(&parent_cgroup.join(name)))
         .or_else(|_| enter_cgroup(&own.join(format!("{PARENT_CGROUP}-{name}"))))
 }
@@ -173,8 +175,8 @@ fn current_cgroup() -> Result<(PathBuf, PathBuf), String> {
     Ok((mount, own))
 }
 
-/// Returns the root and the mount point of the first cgroup2 in a mountinfo (proc(5)): fields 4 and 5. The type
-/// of the file system is the first field after ` - `.
+/// Returns the root and the mount point of the first cgroup2 in a mountinfo (proc(5)): fields 4
+/// and 5. The type of the file system is the first field after ` - `.
 fn cgroup2_mount(mountinfo: &str) -> Option<(PathBuf, PathBuf)> {
     mountinfo.lines().find_map(|line| {
         let (location, kind) = line.split_once(" - ")?;
@@ -194,7 +196,8 @@ fn cgroup_members(dir: &Path, depth: usize, found: &mut Vec<u32>) {
     }
 }
 
-/// Returns every living process that descends from `shim` or from the first process, or has the mark.
+/// Returns every live process that descends from `shim` or from the main process, or that has the
+/// marker.
 fn tree_members(family: ProcessFamily<'_>, shim: u32) -> Vec<u32> {
     let all = all_processes();
     let mark = format!("{MARKER_VAR}={}", family.dir.display());
@@ -211,7 +214,7 @@ fn is_descendant(all: &BTreeMap<u32, ProcStat>, pid: u32, from: &[Option<u32>]) 
     parents.take(ANCESTORS_MAX).any(|ancestor| from.contains(&Some(ancestor)))
 }
 
-/// Returns whether a process has the mark. Unreadable ones are another user's.
+/// A process whose environment is unreadable belongs to another user, and counts as unmarked.
 fn has_marker(pid: u32, mark: &str) -> bool {
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     environment.split(|byte| *byte == 0).any(|entry| entry == mark.as_bytes())

@@ -1,4 +1,5 @@
-//! Entry point of the shim: `baton shim --dir DIR`, and its two helpers.
+//! Entry point of `baton shim`: parses the arguments, and then serves a directory, detaches, or
+//! launches a service.
 
 use std::ffi::{CStr, OsString};
 use std::fs::{self, File, Permissions, TryLockError};
@@ -28,26 +29,27 @@ use baton_files::access::FileAccess;
 /// Name of a shim in `ps` and in systemd's messages; the kernel keeps 15 bytes.
 const PROCESS_NAME: &CStr = c"baton-shim";
 
-/// Size of `shim.log` in bytes from which on the shim's next start begins a new file.
+/// If `shim.log` is larger than this, the shim's next start rotates it.
 const SHIM_LOG_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Pause between two checks whether the socket's file is still there.
+/// How often to check that the socket file still exists.
 const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Requests that may wait for the supervisor. Further clients wait in their connections.
+/// Capacity of the supervisor's request queue. Further clients wait on their connections.
 const QUEUED_REQUESTS_MAX: usize = 16;
 
-/// Events by which a subscriber may be behind.
+/// How many events a subscriber may lag behind.
 const EVENTS_MAX: usize = 16;
 
-/// Runs `baton shim`. `args` are the arguments after the word `shim`, which this program must pass on. Call
-/// this before anything else is opened or any thread is started.
+/// Runs `baton shim`. `args` are the arguments after `shim`. Call this before opening any file or
+/// starting any thread.
 ///
-/// * `--dir DIR` serves the directory;
-/// * `--dir DIR --detach` starts another process that serves it, and returns;
-/// * `--process-tree` does without a cgroup, as if there were none;
-/// * `--spare-strays` lets further processes go on after the first one has ended by itself, until a stop;
-/// * `--launch` is how a shim starts a service.
+/// - `--dir DIR` serves the directory
+/// - `--dir DIR --detach` starts another process that serves it, and returns
+/// - `--process-tree` uses no cgroup, as if none were available
+/// - `--spare-strays` lets other processes keep running after the main one exits by itself, until a
+///   stop request
+/// - `--launch` is used by a shim to start its service
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mode = match Mode::parse(args) {
         Ok(mode) => mode,
@@ -102,8 +104,8 @@ impl Mode {
     }
 }
 
-/// Starts the shim as a process that does not end with its starter: its parent is this process, which ends at
-/// once.
+/// Starts the shim as an orphan, so that it outlives whoever started it. Its parent is this
+/// process, which exits at once.
 fn detach(options: &Options) -> io::Result<()> {
     close_inherited_on_exec()?;
     // This fails only for the leader of a process group, which is independent already.
@@ -130,8 +132,8 @@ fn open_shim_log(dir: &Path) -> io::Result<File> {
     FileAccess::Private.open_for_append(path)
 }
 
-/// Passes no inherited descriptors on to the shim, except stdin, stdout and stderr. A pipe that a shim holds
-/// for years would keep somebody waiting for its end.
+/// Marks all inherited descriptors except stdin, stdout and stderr as close-on-exec. If the
+/// long-lived shim held a pipe open, its reader would never see EOF.
 fn close_inherited_on_exec() -> io::Result<()> {
     let entries = fs::read_dir("/proc/self/fd")?;
     let numbers = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -198,13 +200,13 @@ async fn serve_dir(dir: PathBuf, containment: Containment, spares_strays: bool) 
     let listener = bind(&dir)?;
     let serving = tokio::spawn(serve_on(dir.clone(), listener, Dispatcher { requests, events }));
     supervisor.run(request_receiver).await?;
-    // The last answer is still on its way to the client.
+    // Give the last response time to reach the client.
     sleep(Duration::from_millis(50)).await;
     serving.abort();
     fs::remove_file(dir.join(SOCKET_FILE))
 }
 
-/// Serves forever. Opens a new socket whenever somebody has removed the file of the last one.
+/// Serves forever. Binds a new socket whenever the socket file is removed.
 async fn serve_on(dir: PathBuf, mut listener: UnixListener, dispatcher: Dispatcher) {
     loop {
         let bound = inode(&dir);
@@ -221,7 +223,7 @@ async fn serve_on(dir: PathBuf, mut listener: UnixListener, dispatcher: Dispatch
     }
 }
 
-/// Returns when the socket's file was removed or replaced.
+/// Returns once the socket file is removed or replaced.
 async fn wait_until_replaced(dir: &Path, bound: Option<u64>) {
     while inode(dir) == bound {
         sleep(SOCKET_CHECK_INTERVAL).await;
@@ -232,7 +234,8 @@ fn inode(dir: &Path) -> Option<u64> {
     fs::symlink_metadata(dir.join(SOCKET_FILE)).ok().map(|file| file.ino())
 }
 
-/// Binds the socket by way of the directory's descriptor, because a socket's path is limited to 107 bytes.
+/// Binds the socket through the directory's descriptor, because a socket path is limited to 107
+/// bytes.
 fn bind(dir: &Path) -> io::Result<UnixListener> {
     match fs::remove_file(dir.join(SOCKET_FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -245,11 +248,12 @@ fn bind(dir: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Ignores the signals that the end of a session sends to all its processes, because a shim outlives it. For
-/// SIGTERM see [`Shim::run`].
+/// Ignores the signals that a closing session sends to its processes, because a shim must outlive
+/// the session. For SIGTERM, see [`Shim::run`].
 fn ignore_session_signals() -> io::Result<()> {
     for kind in [SignalKind::interrupt(), SignalKind::hangup()] {
-        // A signal that tokio has a handler for has no other effect, even when nobody listens.
+        // Once tokio has installed a handler, the signal has no other effect, even if nobody
+        // listens.
         let _ = signal(kind)?;
     }
     Ok(())

@@ -1,4 +1,6 @@
-//! Loop of the shim: requests, the end of the child, and its output.
+//! The shim's event loop: handles requests, the child's exit, and its output.
+//!
+//! A *stray* is a process that remains from an earlier run of the service.
 
 use std::io;
 use std::path::PathBuf;
@@ -20,24 +22,24 @@ use super::output::ServiceOutput;
 use super::record::{ChildRecord, StartRecord};
 use crate::logs;
 
-/// Interval at which processes that are to end are checked.
+/// How often stopping processes are polled.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Time that killed processes may remain before this is reported as a failure. Only a process stuck in the
-/// kernel outlives SIGKILL for so long.
+/// How long killed processes may remain before the stop is reported as failed. Only a process stuck
+/// in the kernel survives SIGKILL this long.
 const KILL_GRACE: Duration = Duration::from_secs(5);
 
-/// Number of checks for stray processes while they are killed.
+/// How many times to poll while killing stray processes.
 const STRAY_POLLS_MAX: u32 = 50;
 
-/// Time that a shim stays without a service and without a daemon that listens to it. A daemon starts a new shim
-/// when it needs one.
+/// A shim without a service and without a subscribed daemon exits after this time. The daemon
+/// starts a new one when needed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Requests that may wait for one service's end.
+/// Limit on the stop requests that wait for the service to exit.
 const STOP_WAITERS_MAX: usize = 64;
 
-/// Request, with the channel for its answer.
+/// A request, and the channel for its response.
 pub(super) type PendingRequest = (ShimRequest, oneshot::Sender<ShimResponse>);
 
 pub(super) struct Shim {
@@ -47,9 +49,9 @@ pub(super) struct Shim {
     service: Service,
     run: u64,
     events: broadcast::Sender<ShimEvent>,
-    /// Whether the shim ends as soon as it has no service.
+    /// Whether the shim exits as soon as it has no service.
     is_exiting: bool,
-    /// Whether further processes go on after the first one has ended by itself.
+    /// Whether other processes keep running after the main one exits by itself.
     spares_strays: bool,
 }
 
@@ -60,7 +62,7 @@ enum Service {
 }
 
 impl Shim {
-    /// Creates the supervisor of `dir`, with the child of an earlier shim if there is one.
+    /// Opens `dir`, and adopts the child of an earlier shim if there is one.
     pub fn open(
         dir: PathBuf,
         containment: Containment,
@@ -92,20 +94,19 @@ impl Shim {
                 self.service = Service::Alive(Box::new(LiveService::new(child)));
             }
             Err(gone) => {
-                // Processes of a dead service are of no use.
+                // The main process is dead, so its remaining processes are useless.
                 self.kill_strays(&gone.containment);
                 self.record_exit(&gone, ProcessExit::Unknown, false);
             }
         }
     }
 
-    /// Returns the number of processes that earlier runs have left.
     fn stray_count(&self) -> u32 {
         let remaining = self.containment.members(ProcessFamily { dir: &self.dir, main_pid: None });
         u32::try_from(remaining.len()).unwrap_or(u32::MAX)
     }
 
-    /// Kills the processes of earlier runs and waits briefly for their end.
+    /// Kills the processes of earlier runs, and waits briefly for them to exit.
     fn kill_strays(&self, containment: &Containment) {
         let family = ProcessFamily { dir: &self.dir, main_pid: None };
         for _ in 0..STRAY_POLLS_MAX {
@@ -118,10 +119,11 @@ impl Shim {
         eprintln!("shim: processes of an earlier run were killed, but are still there");
     }
 
-    /// Serves until the shim is not needed for a while, or has no service any more after a SIGTERM.
+    /// Serves until the shim has been idle for a while, or until it has no service after a SIGTERM.
     ///
-    /// When the machine shuts down, every process gets a SIGTERM. The service handles its own, and the shim
-    /// stays to record how the service ended. If the shim stayed longer, the shutdown would wait for it.
+    /// When the machine shuts down, every process gets a SIGTERM. The service handles its own, and
+    /// the shim stays to record how the service exited. Staying any longer would delay the
+    /// shutdown.
     pub async fn run(mut self, mut requests: mpsc::Receiver<PendingRequest>) -> io::Result<()> {
         let mut children = signal(SignalKind::child())?;
         let mut terminate = signal(SignalKind::terminate())?;
@@ -147,7 +149,7 @@ impl Shim {
     async fn wait_until_idle(&self) {
         loop {
             sleep(IDLE_TIMEOUT).await;
-            // Without a reader of their output, spared processes would hang.
+            // Spared processes would block if nobody read their output.
             let has_spared = self.spares_strays && self.stray_count() > 0;
             if self.may_quit() && !has_spared && self.events.receiver_count() == 0 {
                 return;
@@ -165,7 +167,7 @@ impl Shim {
                 ShimResponse::Status(Box::new(self.status()))
             }
         };
-        // If the client has gone, nobody needs the answer.
+        // A send error means that the client disconnected.
         let _ = reply.send(response);
     }
 
@@ -265,8 +267,8 @@ impl Shim {
         }
     }
 
-    /// Collects every child that has ended: the service's first process, and the orphans that came to the shim
-    /// as their subreaper.
+    /// Reaps every child that has exited: the service's main process, and orphans that the shim
+    /// inherited as their subreaper.
     fn reap(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             let Service::Alive(alive) = &self.service else { continue };
@@ -291,7 +293,7 @@ impl Shim {
         let family = ProcessFamily { dir: &self.dir, main_pid: None };
         let kill_at = match alive.phase {
             Phase::Running if self.spares_strays => return self.complete_stop(ended),
-            // Processes that a failed service leaves are of no use, and would be in the way.
+            // Kill at once: the leftovers of a failed service are useless, and would be in the way.
             Phase::Running => Instant::now(),
             Phase::Stopping { signal, kill_at } => {
                 self.containment.signal_all(family, signal);
@@ -312,7 +314,8 @@ impl Shim {
         }
     }
 
-    /// Checks whether the service has ended, and kills processes whose time is up.
+    /// Checks whether all of the service's processes have exited, and kills them once the grace
+    /// period is over.
     fn poll_stop(&mut self) {
         let Service::Alive(alive) = &mut self.service else { return };
         let (ended, kill_at) = match alive.phase {
@@ -344,7 +347,7 @@ impl Shim {
         alive.notify_waiters(&ShimResponse::Stopped(Some(exited)));
     }
 
-    /// Records and reports the end of a run.
+    /// Records the exit, and reports it to subscribers.
     fn record_exit(
         &mut self,
         run: &StartRecord,
@@ -366,7 +369,8 @@ impl Shim {
             eprintln!("shim: the end of run {} is not recorded: {error}", run.run);
         }
         self.service = Service::Exited(exited.clone());
-        // Without subscribers nobody gets the event. The next subscriber learns of it from the status.
+        // The send fails if there are no subscribers. The next one learns of the exit from the
+        // status.
         let _ = self.events.send(ShimEvent::Exited(exited.clone()));
         exited
     }

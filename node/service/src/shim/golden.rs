@@ -1,5 +1,5 @@
-//! Golden forms of the messages between daemon and shim, and of a shim's record. They must stay readable,
-//! because an upgraded daemon talks to shims of older versions.
+//! Golden test for the encoding of the messages between daemon and shim, and of the shim's record.
+//! The encoding must not change, because an upgraded daemon talks to shims of older versions.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Identity of a process, even if its id is reused later.
+//! Identifies a process reliably, even if its id is later reused.
 
 use std::fs;
 use std::io;
@@ -7,10 +7,9 @@ use std::os::fd::OwnedFd;
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 
-/// Process, identified by its id, its start time and the boot.
+/// Process id, start time and boot id, which together are unique.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessIdentity {
-    /// Process id.
     pub pid: u32,
     /// Start time in clock ticks since the boot.
     pub start_time: u64,
@@ -19,21 +18,15 @@ pub struct ProcessIdentity {
 }
 
 impl ProcessIdentity {
-    /// Returns the identity of the process that has this id now.
-    ///
-    /// # Errors
-    /// There is no such process, or `/proc` cannot be read.
+    /// Returns the identity of the process that currently has this id. Fails if there is none.
     pub fn from_pid(pid: u32) -> io::Result<Self> {
         Ok(Self { pid, start_time: ProcStat::read(pid)?.start_time, boot_id: boot_id()? })
     }
 
-    /// Opens a handle on the process; `None` if it has ended.
+    /// Opens a pidfd for the process. Returns `None` if it has exited.
     ///
-    /// The start time is compared after the handle was opened. If it is right then, the process id cannot have
-    /// gone to another process before.
-    ///
-    /// # Errors
-    /// `/proc` cannot be read, or the system gives no handle for another reason.
+    /// The start time is compared after the pidfd is opened. If it matches, the id cannot have been
+    /// reused before the open.
     pub fn open(&self) -> io::Result<Option<OwnedFd>> {
         if self.boot_id != boot_id()? {
             return Ok(None);
@@ -50,7 +43,7 @@ impl ProcessIdentity {
     }
 }
 
-/// Opens a handle on the process that has this id, whichever it is.
+/// Opens a pidfd for whichever process has this id, without checking its identity.
 pub(super) fn open_pidfd(pid: u32) -> io::Result<Option<OwnedFd>> {
     let Some(pid) = to_pid(pid) else { return Ok(None) };
     match baton_host::kernel::open_process(pid) {
@@ -77,8 +70,8 @@ impl ProcStat {
         Self::parse(&text).ok_or_else(|| io::Error::other("/proc/PID/stat has another form"))
     }
 
-    /// Parses `/proc/PID/stat` (proc(5)). The program's name stands in brackets and may itself hold brackets
-    /// and blanks, so parsing starts after the last bracket.
+    /// Parses `/proc/PID/stat` (proc(5)). The command name is in parentheses and may itself contain
+    /// parentheses and spaces, so parsing starts after the last one.
     fn parse(text: &str) -> Option<Self> {
         let (_, rest) = text.rsplit_once(") ")?;
         let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
@@ -96,7 +89,7 @@ impl ProcStat {
 }
 
 fn is_gone(error: &io::Error) -> bool {
-    // ESRCH: the process ended between the opening and the reading of the file.
+    // ESRCH: the process exited between opening and reading the file.
     error.kind() == io::ErrorKind::NotFound
         || error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error())
 }

@@ -1,9 +1,10 @@
-//! Launcher: the process that becomes the service.
+//! The launcher: a short-lived helper process that becomes the service.
 //!
-//! The shim starts its own program again as the launcher, and tells it on its stdin which service to start. The
-//! launcher then enters the service's cgroup and a session of its own, and becomes the service by `exec`. So no
-//! code has to run between `fork` and `exec`. The shim writes to stdin only after it has recorded the process,
-//! so no service runs without a record. If the shim dies before, stdin ends early and the launcher exits.
+//! The shim runs its own binary as the launcher, and sends the service's parameters on stdin. The
+//! launcher joins the service's cgroup, starts a new session, and calls `exec`. This way, no code
+//! has to run between `fork` and `exec`. The shim writes to stdin only after it has recorded the
+//! process, so no service runs without a record. If the shim dies first, stdin closes early and the
+//! launcher exits.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,23 +20,25 @@ use super::containment::MARKER_VAR;
 use super::message::StartParams;
 use baton_host::executable;
 
-/// Exit code of a service whose program cannot be run, as in shells.
+/// Exit code if the service's executable cannot be run, as in shells.
 const CANNOT_RUN: u8 = 127;
 
 /// Message from the shim to the launcher.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LaunchMessage {
-    /// File to write `0` to, to enter the service's cgroup.
+    /// The `cgroup.procs` file through which the launcher joins the service's cgroup, if there is
+    /// one.
     pub entrance: Option<PathBuf>,
     pub start: StartParams,
 }
 
-/// Becomes the service. Returns only if that fails. The reason goes to stderr, which is the service's output.
+/// Executes the service, and returns only on failure. The error goes to stderr, which is the
+/// service's output.
 pub(super) fn main() -> ExitCode {
     let mut bytes = Vec::new();
     let read = io::stdin().lock().read_to_end(&mut bytes);
     let Ok(launch) = codec::decode::<LaunchMessage>(&bytes) else {
-        // The shim died before it sent the service to start, so there is nobody to tell.
+        // The shim died before it sent the parameters, so there is nobody to report to.
         return ExitCode::from(CANNOT_RUN);
     };
     let failed = read.and_then(|_| exec_service(&launch));

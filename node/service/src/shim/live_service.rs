@@ -1,4 +1,5 @@
-//! Service of which a process is left, and its phase.
+//! State of a service that still has at least one process: running, stopping, or cleaning up
+//! leftover processes.
 
 use std::time::Duration;
 
@@ -9,10 +10,10 @@ use tokio::time::Instant;
 use super::child::MainProcess;
 use super::message::{ProcessExit, ShimResponse};
 
-/// Longest grace period. A longer one is cut to it.
+/// A longer grace period is clamped to this.
 const GRACE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Service of which a process is left.
+/// Service that still has at least one process.
 pub(super) struct LiveService {
     pub child: MainProcess,
     pub phase: Phase,
@@ -22,12 +23,12 @@ pub(super) struct LiveService {
 
 pub(super) enum Phase {
     Running,
-    /// The first process was asked to end.
+    /// The main process was sent `signal`.
     Stopping {
         signal: Signal,
         kill_at: Instant,
     },
-    /// The first process has ended; others may be left.
+    /// The main process has exited, but other processes may remain.
     Leftovers {
         ended: ProcessExit,
         kill_at: Instant,
@@ -39,7 +40,7 @@ impl LiveService {
         Self { child, phase: Phase::Running, stop_waiters: Vec::new(), stop_requested: false }
     }
 
-    /// Asks for the end. A second request can only shorten the grace period.
+    /// Signals the main process. A second request can only shorten the grace period.
     pub fn request_stop(&mut self, signal: Signal, grace: Duration) {
         let deadline = Instant::now() + grace.min(GRACE_MAX);
         match &mut self.phase {

@@ -1,9 +1,9 @@
-//! Messages between the daemon and a shim on `shim.sock`.
+//! Protocol between the daemon and a shim on `shim.sock`.
 //!
-//! A frame is its length (4 bytes, big-endian) and then a value in the format of
-//! [`codec`](baton_base::codec), which begins with a version byte. A connection carries one request at a
-//! time, each with one [`ShimResponse`]. After [`ShimRequest::Subscribe`] it carries only [`ShimEvent`]s. Newer daemons
-//! talk to older shims, so the enums only grow at the end.
+//! A frame is a 4-byte big-endian length, followed by a value encoded with
+//! [`codec`](baton_base::codec), which starts with a version byte. A connection carries one request
+//! at a time, each with one [`ShimResponse`]. After [`ShimRequest::Subscribe`], it carries only
+//! [`ShimEvent`]s. Newer daemons talk to older shims, so add enum variants only at the end.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,38 +17,35 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Lines of output that the report of an exit carries.
+/// Number of output lines in an exit report.
 pub const LAST_LINES: usize = 50;
 
 /// Lines that one [`ShimRequest::Tail`] may ask for.
 pub const TAIL_LINES_MAX: u32 = 10_000;
 
-/// Request of a daemon to a shim.
+/// Request from the daemon to a shim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ShimRequest {
-    /// Starts the service. A second request with the same content does nothing.
+    /// Starts the service. Repeating an identical request does nothing.
     Start(Box<StartParams>),
-    /// Ends the service: `signal` first, and after `grace` SIGKILL for all that is left.
+    /// Stops the service: sends `signal`, and after `grace` sends SIGKILL to all remaining
+    /// processes.
     Stop {
-        /// Number of the signal.
         signal: i32,
-        /// Time that the service has to end.
         grace: Duration,
     },
-    /// Asks for the status.
     Status,
     /// Answered with [`ShimResponse::Status`]. Then the connection carries [`ShimEvent`]s.
     Subscribe,
     /// Asks for the last lines that the service wrote, at most [`TAIL_LINES_MAX`].
     Tail {
-        /// Number of lines.
         lines: u32,
     },
-    /// Asks how many processes are left of a run that has ended. Only the shim of a job gets this.
+    /// Asks how many processes remain from a finished run. Sent only to a job's shim.
     Strays,
 }
 
-/// Parameters of a start.
+/// Parameters for starting a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartParams {
     /// Release, passed to the service as `BATON_RELEASE`.
@@ -57,33 +54,30 @@ pub struct StartParams {
     pub version: Version,
     /// Group of the service, passed as `BATON_GROUP`.
     pub group: GroupName,
-    /// Directory of the release. Links in its path are resolved before the start, so that the service never
-    /// runs through `current`.
+    /// The release's directory. Symlinks in this path are resolved before the start, so that the
+    /// service never runs through `current`.
     pub tree: PathBuf,
-    /// Program and its arguments. A relative program is one of the release's own files. A bare name that the
-    /// release does not have is looked up in `PATH`.
+    /// Executable and arguments. A relative path refers to the release's files. A bare name that
+    /// the release lacks is looked up in `PATH`.
     pub command: Vec<String>,
     /// Environment variables, on top of a small fixed set.
     pub env: BTreeMap<String, String>,
 }
 
-/// Answer of a shim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ShimResponse {
     /// The service is running.
     Started {
-        /// Process id.
         pid: u32,
     },
-    /// The service has ended, with all that it had started. `None` if it has never run.
+    /// The service and every process that it started have exited. `None` if it never ran.
     Stopped(Option<Box<ExitReport>>),
-    /// Current status.
     Status(Box<ShimStatus>),
     /// Lines of output, the oldest first.
     Lines(Vec<String>),
-    /// The request was refused, and nothing was done.
+    /// The request was rejected, and had no effect.
     Refused(ShimRejection),
-    /// Number of the processes that are left.
+    /// Number of processes that remain from a finished run.
     Strays(u32),
 }
 
@@ -94,26 +88,16 @@ pub enum ShimEvent {
     Exited(Box<ExitReport>),
 }
 
-/// Reason why a shim refuses a request.
+/// Reason why a shim rejects a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ShimRejection {
     /// Another release is already running, or the same one with other parameters.
     #[error("release {} is running already, as process {pid}", .release.short())]
-    AlreadyRunning {
-        /// Release.
-        release: ReleaseId,
-        /// Process id.
-        pid: u32,
-    },
-    /// The service was asked to end and has not ended yet.
+    AlreadyRunning { release: ReleaseId, pid: u32 },
+    /// The service was asked to stop, and has not exited yet.
     #[error("release {} has not ended yet: process {pid} is still there", .release.short())]
-    StillEnding {
-        /// Release.
-        release: ReleaseId,
-        /// Process id.
-        pid: u32,
-    },
-    /// Killed processes are still there, because the kernel does not release them.
+    StillEnding { release: ReleaseId, pid: u32 },
+    /// This many processes survived SIGKILL, because they are stuck in the kernel.
     #[error("{0} processes are still there after SIGKILL")]
     Unkillable(u32),
     /// The signal does not exist.
@@ -125,23 +109,23 @@ pub enum ShimRejection {
     /// The output could not be read.
     #[error("cannot read the output: {0}")]
     CannotRead(String),
-    /// Too many requests wait for the end.
+    /// Too many stop requests are already waiting.
     #[error("too many requests wait")]
     Busy,
-    /// There are processes of an earlier run that has no record. They may still serve, so nothing is started
-    /// beside them. A stop ends them.
+    /// This many processes remain from an earlier run that has no record. They may still be
+    /// serving, so nothing new starts until a stop request kills them.
     #[error("{0} processes of an unrecorded run are still there, and must end first")]
     Strays(u32),
 }
 
-/// End of a process.
+/// How a process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProcessExit {
     /// Exited with this code.
     Code(i32),
-    /// Ended by this signal.
+    /// Killed by this signal.
     Signal(i32),
-    /// Unknown, because the shim was not the parent of the process any more.
+    /// The shim had adopted the process, and only the parent learns the exit status.
     Unknown,
 }
 
@@ -155,39 +139,31 @@ impl std::fmt::Display for ProcessExit {
     }
 }
 
-/// Report on the end of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitReport {
-    /// Release that was running.
     pub release: ReleaseId,
-    /// Process id.
     pub pid: u32,
-    /// Number of this start in the shim's directory, counted from 1.
+    /// Sequence number of this start in the shim's directory, counted from 1.
     pub run: u64,
-    /// How the first process ended.
+    /// How the main process exited.
     pub ended: ProcessExit,
-    /// Whether the service had been asked to end.
+    /// Whether a stop had been requested.
     pub asked: bool,
-    /// Time for which the service ran.
     pub ran_for: Duration,
     /// Last lines of output, the oldest first; at most [`LAST_LINES`].
     pub last_lines: Vec<String>,
 }
 
-/// Service that is running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningService {
-    /// Release that is running.
     pub release: ReleaseId,
-    /// Version of the release.
     pub version: Version,
-    /// Process id.
     pub pid: u32,
-    /// Number of this start in the shim's directory, counted from 1.
+    /// Sequence number of this start in the shim's directory, counted from 1.
     pub run: u64,
-    /// Time since the start, on a clock that counts sleep.
+    /// Time since the start, including time that the host was suspended.
     pub running_for: Duration,
-    /// Whether another shim started the service and this one took it over.
+    /// Whether this shim adopted the service from an earlier shim.
     pub adopted: bool,
 }
 
@@ -196,36 +172,31 @@ pub struct RunningService {
 pub enum ShimServiceState {
     /// Nothing was ever started.
     Idle,
-    /// The service is running.
     Running(RunningService),
-    /// The service was asked to end, or has ended and left processes that are being ended.
+    /// The service was asked to stop, or its main process exited and the remaining ones are being
+    /// stopped.
     Ending(RunningService),
-    /// The service has ended.
     Exited(Box<ExitReport>),
 }
 
-/// Method to hold a service's processes together, so that all of them can be ended.
+/// How a shim tracks a service's processes, so that it can kill all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Containment {
-    /// Cgroup of their own, which no process can leave.
+    /// A dedicated cgroup, which no process can leave.
     Cgroup(PathBuf),
-    /// Descent and a mark in their environment, because no cgroup is available.
+    /// Ancestry and a marker in the environment, because no cgroup is available.
     ProcessTree {
         /// Reason why there is no cgroup.
         because: String,
     },
 }
 
-/// Status of a shim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShimStatus {
-    /// Process id of the shim.
     pub shim_pid: u32,
     /// Version of baton that the shim belongs to.
     pub shim_version: String,
-    /// State of the service.
     pub state: ShimServiceState,
-    /// How the service's processes are held together.
     pub containment: Containment,
 }
 
@@ -251,8 +222,8 @@ pub async fn write_frame<T: Serialize>(
 /// Reads one frame.
 ///
 /// # Errors
-/// Errors of the reader, `UnexpectedEof` at its end, and `InvalidData` for a frame that is too large or
-/// malformed.
+/// Errors of the reader, `UnexpectedEof` at its end, and `InvalidData` for a frame that is too
+/// large or malformed.
 pub async fn read_frame<T: DeserializeOwned>(
     reader: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<T> {

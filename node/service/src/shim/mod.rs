@@ -1,26 +1,26 @@
-//! Shim: a small process that owns one service, so that the daemon can end, crash or be upgraded while the
-//! service goes on.
+//! The shim: a small process that owns one service, so that the service keeps running while the
+//! daemon exits, crashes or is upgraded.
 //!
-//! Each group has a shim. The shim is the same program as the daemon, entered by [`main`], and has a directory
-//! of its own:
+//! Each group has a shim. It is the same binary as the daemon, entered through [`main`], and has
+//! its own directory:
 //!
 //! | file | content |
 //! | --- | --- |
 //! | `shim.sock` | socket for the daemon's requests, see [`message`] |
 //! | `shim.lock` | held by the one shim that may serve this directory |
 //! | `shim.pid` | identity of the shim: process id, start time and boot id |
-//! | `shim.log` | log of the shim itself |
-//! | `record` | identity of the child, so that a new shim finds it again |
+//! | `shim.log` | the shim's own log |
+//! | `record` | identity of the child, so that a new shim can find it |
 //! | `output.fifo` | pipe for the child's stdout and stderr |
-//! | `output.log`, `output.log.1` | log of that output, bounded |
+//! | `output.log`, `output.log.1` | size-limited log of that output |
 //!
-//! If a shim is killed, its child goes on. The child's output goes to a FIFO that the child holds open for
-//! reading *and* writing, so that no write fails for lack of a reader. Once the pipe is full, writes wait until
-//! the daemon has started the next shim. The new shim adopts the child by its record and reads on where the
-//! last one stopped. Only the exit code of an adopted child is lost, because the kernel reports it to the
-//! parent alone.
+//! If a shim is killed, its child keeps running. The child holds its output FIFO open for reading
+//! *and* writing, so a write never fails for lack of a reader. Once the pipe is full, writes block
+//! until the daemon starts the next shim. The new shim finds the child through the record, adopts
+//! it, and continues reading where the last shim stopped. Only the exit code of an adopted child is
+//! lost, because the kernel reports it only to the parent.
 //!
-//! The shim never restarts a child by itself. It reports the end, and the daemon decides.
+//! The shim never restarts a child. It reports the exit, and the daemon decides.
 
 mod child;
 pub mod client;

@@ -1,4 +1,5 @@
-//! Output of the service: read from a FIFO and written to a bounded log. The last lines are kept for reports.
+//! Copies the service's output from a FIFO to a size-limited log, and keeps the last lines for exit
+//! reports.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -13,24 +14,23 @@ use super::message::LAST_LINES;
 use crate::logs::{self, LOG_FILE, LOG_FILE_OLD};
 use baton_files::access::FileAccess;
 
-/// Largest size of a log file in bytes. There are two files, so a service takes up to twice this on disk.
+/// Largest size of a log file in bytes. There are two files, so a service takes up to twice this on
+/// disk.
 const LOG_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// Bytes of one line that are kept in memory for reports; the log has the whole line.
+/// Lines kept in memory for reports are truncated to this length. The log has the whole line.
 const LINE_BYTES_MAX: usize = 2_000;
 
-/// Size of the pipe in bytes: what a service can write between one shim's death and the next one's start,
-/// before its writes wait. 1 MiB is the most that every user may ask for (pipe(7)).
+/// How much a service can write between one shim's death and the next one's start before its writes
+/// block. 1 MiB is the maximum for an unprivileged user (pipe(7)).
 const PIPE_BYTES: usize = 1024 * 1024;
 
-/// Bytes read at once.
 const READ_BYTES: usize = 64 * 1024;
 
-/// Bytes read from the pipe after the service has ended, before that is reported: twice what it holds, so that
-/// a stray writer cannot delay the report.
+/// How much is read from the pipe before an exit is reported: twice its capacity. The limit keeps a
+/// stray writer from delaying the report.
 const DRAIN_BYTES_MAX: usize = 2 * PIPE_BYTES;
 
-/// Output of the service.
 pub(super) struct ServiceOutput {
     fifo: PathBuf,
     pipe: pipe::Receiver,
@@ -52,18 +52,17 @@ impl ServiceOutput {
         Ok(Self { fifo, pipe, log: Log::open(dir)?, buffer: vec![0; READ_BYTES] })
     }
 
-    /// Opens an end for a child to write to. It can be read too, so that no write fails for lack of a reader
-    /// while the shim is away.
+    /// Opens the child's end of the FIFO. It is also open for reading, so that writes do not fail
+    /// while no shim is running.
     pub fn child_end(&self) -> io::Result<Stdio> {
         Ok(File::options().read(true).write(true).open(&self.fifo)?.into())
     }
 
-    /// Waits until there is output to read.
     pub async fn readable(&self) -> io::Result<()> {
         self.pipe.readable().await
     }
 
-    /// Moves the output of one read to the log. Returns the number of bytes.
+    /// Moves one read's worth of output to the log, and returns the number of bytes.
     pub fn pump(&mut self) -> usize {
         let Ok(count) = self.pipe.try_read(&mut self.buffer) else { return 0 };
         let bytes = self.buffer.get(..count).unwrap_or_default();
@@ -82,12 +81,12 @@ impl ServiceOutput {
         }
     }
 
-    /// Writes a line of the shim's own to the log, between those of the service.
+    /// Writes a message from the shim to the log, between the service's lines.
     pub fn note(&mut self, text: &str) {
         self.log.note(text);
     }
 
-    /// Forgets the last lines, because they are another run's.
+    /// Call this before a new run, so that its report has no lines from the previous one.
     pub fn clear_last_lines(&mut self) {
         self.log.last = LineRing::default();
     }
@@ -125,7 +124,7 @@ impl Log {
         })
     }
 
-    /// Writes to the log. A full disk costs only lines, because the service must not wait.
+    /// On a full disk, output is dropped, because the service must not block.
     fn write(&mut self, bytes: &[u8]) {
         self.last.push(bytes);
         let written = self.rotate_for(bytes.len()).and_then(|()| self.file.write_all(bytes));
@@ -143,7 +142,7 @@ impl Log {
         }
     }
 
-    /// Writes a note to the log only, because the report of an exit holds the service's own last lines.
+    /// Bypasses the last lines, because an exit report should contain only the service's output.
     fn note(&mut self, text: &str) {
         let line = format!("{}[baton] {text}\n", if self.mid_line { "\n" } else { "" });
         let written =
@@ -173,7 +172,7 @@ fn open_log(path: &Path) -> io::Result<File> {
     FileAccess::Private.open_for_append(path)
 }
 
-/// Last lines of output, and the one that is being written.
+/// The last complete lines of output, plus the unfinished one.
 #[derive(Default)]
 struct LineRing {
     lines: VecDeque<String>,

@@ -1,8 +1,8 @@
-//! Record of a shim's child, by which the next shim finds it.
+//! On-disk record of a shim's child, which lets the next shim find it.
 //!
-//! The record is written before the child may run (see [`launch`](super::launch)) and replaced in one step, so
-//! that no kill leaves a child without a record. It is not synced: a power cut ends the child as well, and the
-//! boot id shows that.
+//! The record is written before the child may run (see [`launch`](super::launch)) and is replaced
+//! atomically, so killing the shim never leaves a child without a record. It is not synced: a power
+//! failure also kills the child, and the boot id reveals that.
 
 use std::fs;
 use std::io;
@@ -17,29 +17,26 @@ use super::message::{Containment, ExitReport, StartParams};
 use baton_files::access::FileAccess;
 use baton_files::file::AtomicWriter;
 
-/// Service of a directory, as it was last known.
+/// Last known state of the service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ChildRecord {
-    /// The service was started.
     Started(Box<StartRecord>),
-    /// The service has ended.
     Exited(Box<ExitReport>),
 }
 
-/// Start of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StartRecord {
     pub start: StartParams,
     pub run: u64,
     pub identity: ProcessIdentity,
-    /// Time of the start, since the boot.
+    /// Start time, measured from boot.
     pub at: Duration,
     pub containment: Containment,
 }
 
 impl ChildRecord {
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        // No process of the record outlasts a power cut.
+        // No sync is needed, because the recorded process does not survive a power failure.
         let replacement = AtomicWriter { access: Some(FileAccess::Private), is_durable: false };
         replacement.write(&dir.join("record"), &codec::encode(self))
     }

@@ -1,4 +1,4 @@
-//! Socket of the shim: takes requests from the daemon and passes them to the supervisor.
+//! The shim's socket server: reads requests from the daemon, and passes them to the supervisor.
 
 use std::io;
 use std::sync::Arc;
@@ -12,13 +12,12 @@ use tokio::time::sleep;
 use super::event_loop::PendingRequest;
 use super::message::{ShimEvent, ShimRequest, ShimResponse, read_frame, write_frame};
 
-/// Connections that are served at the same time. The daemon needs three, and more are a mistake.
+/// Limit on concurrent connections. The daemon needs only three.
 const CONNECTIONS_MAX: usize = 64;
 
-/// The pause after a connection could not be accepted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Channels by which connections reach the supervisor.
+/// Channels between the connections and the supervisor.
 #[derive(Clone)]
 pub(super) struct Dispatcher {
     pub requests: mpsc::Sender<PendingRequest>,
@@ -31,13 +30,14 @@ pub(super) async fn serve(listener: UnixListener, dispatcher: Dispatcher) {
     loop {
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let Ok((stream, _)) = listener.accept().await else {
-            // Without free descriptors, other connections have to end first.
+            // If descriptors have run out, other connections must close first.
             sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let dispatcher = dispatcher.clone();
         tokio::spawn(async move {
-            // After an error the daemon has gone or has sent nonsense. It will connect again.
+            // An error means that the daemon disconnected or sent a malformed frame. It will
+            // reconnect.
             let _ = dispatcher.serve_connection(stream).await;
             drop(permit);
         });
@@ -48,7 +48,7 @@ impl Dispatcher {
     async fn serve_connection(&self, mut stream: UnixStream) -> io::Result<()> {
         loop {
             let request: ShimRequest = read_frame(&mut stream).await?;
-            // The subscription comes first, so that no event is lost between the status and the first event.
+            // Subscribe before reading the status, so that no event in between is lost.
             let events = matches!(request, ShimRequest::Subscribe).then(|| self.events.subscribe());
             let response = self.dispatch(request).await?;
             write_frame(&mut stream, &response).await?;
@@ -66,7 +66,8 @@ impl Dispatcher {
     }
 }
 
-/// Sends events. A subscriber that is too slow is disconnected. On return it gets the status, which says more.
+/// Disconnects a subscriber that lags too far behind. On reconnecting, it gets the current status
+/// instead.
 async fn stream_events(
     mut stream: UnixStream,
     mut events: broadcast::Receiver<ShimEvent>,

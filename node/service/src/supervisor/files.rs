@@ -1,4 +1,5 @@
-//! Releases of files only. Only their workers run: a start switches the group's directory, and reloads the units that read it.
+//! Supervises files-only releases, such as static or PHP sites. They have no service process, only
+//! workers. Starting one switches the group's directory, and reloads the units that read it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,35 +24,37 @@ use baton_files::access::FileAccess;
 use baton_host::store::write_atomically;
 use baton_host::user::ProcessUser;
 
-/// Name of the file that exists from before a switch until its units are reloaded.
+/// Marker file that exists from just before a switch until the units are reloaded.
 const RELOAD_PENDING_MARKER: &str = "reload-due";
 
-/// Time limit for the reload of a unit. systemd's own default is 90 s.
+/// systemd's own default is 90 s.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Interval at which the link is looked at.
+/// How often the directory's link is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Attempts to find a database closed, and the pause between them.
+/// A database can move to its own directory only while it is closed. These set how often to try,
+/// and the delay in between.
 const DATABASE_MOVE_TRIES: u32 = 50;
 const DATABASE_MOVE_DELAY: Duration = Duration::from_millis(20);
 
-/// Supervisor of a group that takes releases of files, and passes all others on. A rollback may lead from one kind to the other.
+/// Handles a group's files-only releases, and delegates all others to the wrapped supervisor. A
+/// rollback can go from one kind to the other.
 pub(crate) struct FilesSupervisor<S> {
     inner: S,
     launcher: Launcher,
     /// Directory for the state of the group's service on this node.
     dir: PathBuf,
-    /// Files in service.
+    /// The files-only release in service, if any.
     published: Option<PublishedRelease>,
     poll_interval: Interval,
-    /// Owner and mode of the directory at the last look.
+    /// The directory's owner and mode at the last poll.
     permissions: Option<DirPermissions>,
 }
 
 struct PublishedRelease {
     release: ReleaseId,
-    /// User for probes by a command; `None` for the daemon's own.
+    /// User that command probes run as. `None` means the daemon's user.
     user: Result<Option<ProcessUser>, String>,
 }
 
@@ -62,10 +65,10 @@ impl<S: Supervisor> FilesSupervisor<S> {
         Self { inner, launcher, dir, published: None, poll_interval, permissions: None }
     }
 
-    /// Returns the release to which the directory is a link, unless that is the link of another group.
+    /// Returns the release that the directory links to, unless the link belongs to another group.
     fn linked_release(&self) -> Option<ReleaseId> {
         let directory = self.launcher.directory();
-        // `baton unadopt` puts plain files in the place of the link.
+        // `baton unadopt` replaces the link with plain files.
         if UnadoptMarker::exists(&self.dir) {
             let release = self.launcher.store.current(&self.launcher.link()).ok()??;
             return (!self.launcher.load(release).ok()?.kind.has_process()).then_some(release);
@@ -74,7 +77,7 @@ impl<S: Supervisor> FilesSupervisor<S> {
         directory.current_release().filter(|it| is_ours && directory.is_serving(*it))
     }
 
-    /// Passes a new owner or mode of the directory on to its data.
+    /// Applies a changed owner or mode of the directory to its persistent files.
     async fn propagate_permissions(&mut self) {
         let (directory, group) = (self.launcher.directory(), &self.launcher.group);
         let limits = directory.permissions();
@@ -135,7 +138,8 @@ impl<S: Supervisor> FilesSupervisor<S> {
             let shown = directory.publish(release, &tree, LinkMode::Whole);
             directory.unlink_previous_view_later();
             shown.map_err(directory.error_context())?;
-            // PHP opens a database for each request, so a busy site has it open at times.
+            // PHP opens the database on each request, so on a busy site it may take several tries
+            // to find it closed.
             for _ in 0..DATABASE_MOVE_TRIES {
                 if launcher.separate_databases()?.is_empty() {
                     return Ok(());
@@ -154,7 +158,7 @@ impl<S: Supervisor> FilesSupervisor<S> {
         std::fs::remove_file(&marker).map_err(|error| format!("{}: {error}", marker.display()))
     }
 
-    /// Ends the process of an earlier release for good.
+    /// Permanently stops the process of an earlier release.
     async fn retire_process(&mut self) -> Result<(), String> {
         self.inner.retire(&ProcessSpec::for_custom_unit()).await;
         let unit = &self.launcher.config.unit;
@@ -167,7 +171,8 @@ impl<S: Supervisor> FilesSupervisor<S> {
     }
 }
 
-/// Reloads a unit, and waits for the end of that. systemd refuses a unit that cannot reload, or does not run.
+/// Reloads a unit, and waits until that finishes. Fails for a unit that does not support reloading,
+/// or is not running.
 pub async fn reload(unit: &str) -> Result<(), String> {
     let mut systemctl = Command::new("systemctl");
     systemctl.args(["reload", "--", unit]);
@@ -190,7 +195,8 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
             Some(release) => {
                 self.set_published(release);
                 self.launcher.directory().unlink_previous_view_later();
-                // An interrupted deployment may have moved the link, from which `baton run` takes its release.
+                // An interrupted deployment may have moved the link, from which `baton run` takes
+                // its release.
                 if let Err(error) = self.launcher.store.set_current(&self.launcher.link(), release)
                 {
                     tracing::warn!(group = %self.launcher.group, %error, "the release in service is not staged");
@@ -212,7 +218,7 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
         self.inner.start(start, audience).await
     }
 
-    /// Leaves files in their place, because the next ones replace them in one step.
+    /// Leaves a files-only release in place, because the next one replaces it atomically.
     async fn stop(&mut self, run: &ProcessSpec) -> String {
         match self.published {
             Some(_) => "replaced".to_owned(),
@@ -230,7 +236,7 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
         is_in_use: bool,
         lease: Option<SingletonLease>,
     ) -> WorkerState {
-        // `baton unadopt` stops them for good.
+        // `baton unadopt` stops the workers permanently.
         if self.published.is_some() && UnadoptMarker::exists(&self.dir) {
             return WorkerState::Running;
         }

@@ -1,8 +1,9 @@
-//! Supervisors of services: they own the processes, and outlive the daemon.
+//! Supervisors, which own a service's processes so that they outlive the daemon.
 //!
-//! * `shim`: a small process per service, started by the daemon; `shim_workers`: one for each worker
-//! * `unit`: systemd, with an adopted unit or one that baton writes
-//! * `files`: stands before either of them, and takes the releases that have no process
+//! - `shim`: a small process per service, started by the daemon
+//! - `shim_workers`: one shim per worker
+//! - `unit`: systemd, with an adopted unit or one that baton writes
+//! - `files`: wraps either supervisor, and handles files-only releases, which have no process
 
 pub mod files;
 pub mod shim;
@@ -22,47 +23,52 @@ use baton_host::user::ProcessUser;
 /// State of a service's process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProcessState {
-    /// A process of the release runs. As a change, this is a new one.
+    /// A process of this release is running. As a change, it means that a new process started.
     Running(ReleaseId),
-    /// No process runs, and the daemon is to start one again. The reason is missing if none has run before.
+    /// No process is running, and the daemon should start one. The reason is `None` if none ran
+    /// before.
     Ended(Option<String>),
-    /// The process has ended, and the supervisor itself starts it again.
+    /// The process exited, and the supervisor is restarting it.
     Restarting(String),
-    /// The supervisor has restarted a process that had ended by itself. This is only a change, and never a state.
+    /// The supervisor restarted a process that exited by itself. Reported only as a change, never
+    /// as a state.
     Crashed(String),
-    /// The process has ended too often, and the supervisor does not start it again.
+    /// The process exited too often, and the supervisor will not restart it.
     GivenUp(String),
-    /// A person has stopped the service. The text says how to start it again.
+    /// An admin stopped the service. The text explains how to start it again.
     StoppedByAdmin(String),
 }
 
-/// Owner of a service's process.
+/// Starts, stops and watches a service's process.
 pub trait Supervisor: Send + Sync + 'static {
-    /// Returns the present state. This waits until the state is known: a service that works must not count as gone
-    /// because its supervisor does not answer.
+    /// Waits until the state is known. A working service must not count as gone just because its
+    /// supervisor does not respond.
     fn current_state(&mut self) -> impl Future<Output = ProcessState> + Send;
 
-    /// Starts the release to which the slot's link points. Returns once its process runs, or why none does.
+    /// Starts the release that the slot's link points to. Returns once its process is running, or
+    /// with the reason why it is not.
     fn start(
         &mut self,
         start: &StartParams,
         audience: Audience,
     ) -> impl Future<Output = Result<(), String>> + Send;
 
-    /// Renews the programs of its own that serve a release of files, which the directory now shows.
+    /// Restarts any helper processes that serve a files-only release, such as PHP-FPM, after the
+    /// directory switched to that release.
     fn on_files_switched(&mut self, _: &Launch) -> impl Future<Output = Result<(), String>> + Send {
         async { Ok(()) }
     }
 
-    /// Makes way for the next start, and returns how the process ended. A supervisor that can replace a process in one
-    /// step leaves it running until then.
+    /// Prepares for the next start, and returns how the process exited. A supervisor that can
+    /// replace a process in one step leaves it running until then.
     fn stop(&mut self, run: &ProcessSpec) -> impl Future<Output = String> + Send;
 
-    /// Stops the process for good. Nothing starts it again, not even a boot.
+    /// Stops the process permanently. Nothing restarts it, not even a reboot.
     fn retire(&mut self, run: &ProcessSpec) -> impl Future<Output = ()> + Send;
 
-    /// Returns the state of the workers of a release. If its instance `is_in_use`, this first replaces
-    /// the workers of another release. Those with `once` start and count only with the `seat`.
+    /// Returns the state of a release's workers. If the release's instance `is_in_use`, first
+    /// replaces the workers of other releases. `once` workers start and count only while this
+    /// server holds the singleton lease (`seat`).
     fn reconcile_workers(
         &mut self,
         launch: &Launch,
@@ -70,27 +76,28 @@ pub trait Supervisor: Send + Sync + 'static {
         seat: Option<SingletonLease>,
     ) -> impl Future<Output = WorkerState> + Send;
 
-    /// Has the workers restarted when they are next tended, even if they run the same release.
+    /// Makes the next [`Self::reconcile_workers`] restart the workers, even if they already run the
+    /// right release.
     fn request_worker_restart(&mut self);
 
-    /// Returns the id of the service's main process.
     fn main_pid(&self) -> Option<u32>;
 
-    /// Returns the files from which the service gets settings, besides its release; `None` if that is not known.
+    /// Returns the files outside the release from which the service gets settings, or `None` if
+    /// they are unknown.
     fn settings_files(&mut self) -> impl Future<Output = Option<SettingsFiles>> + Send;
 
-    /// Returns the user of the service's process; `None` if that is the daemon's own. A probe that the release brings gets no more
-    /// rights than the service.
+    /// Returns the user that the service runs as, or `None` if it is the daemon's user. A probe
+    /// that comes with the release must not have more privileges than the service.
     fn process_user(&self) -> Result<Option<ProcessUser>, String>;
 
     /// Stops the service because the machine shuts down, unless the supervisor does so by itself.
     fn shut_down(&mut self, run: &ProcessSpec) -> impl Future<Output = ()> + Send;
 
-    /// Waits for the next change that nobody here has asked for. Can be canceled at any time without loss.
+    /// Waits for the next state change that the daemon did not request. Cancel-safe.
     fn next_change(&mut self) -> impl Future<Output = ProcessState> + Send;
 }
 
-/// Runs work on a thread that may block.
+/// Runs `work` on tokio's blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {

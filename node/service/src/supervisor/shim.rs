@@ -1,4 +1,5 @@
-//! Supervision by a shim.
+//! Supervises a service without systemd, through a shim: a small process that owns the service and
+//! outlives the daemon.
 
 use std::path::PathBuf;
 
@@ -20,20 +21,19 @@ use crate::shim::client::{ServiceHandle, ShimCommand, ShimError, ShimUpdate};
 use crate::shim::message::{ExitReport, ShimServiceState, StartParams};
 use baton_host::user::ProcessUser;
 
-/// Service that a shim runs.
 pub(crate) struct ShimSupervisor {
     group: GroupName,
     handle: ServiceHandle,
-    /// Release and id of the process.
+    /// Release and process id of the running service.
     running: Option<(ReleaseId, u32)>,
-    /// Events of the shim, subscribed to once it has answered.
+    /// The shim's events. `None` until the shim has responded once.
     events: Option<mpsc::Receiver<ShimUpdate>>,
     workers: ShimWorkers,
     secrets: SecretRedactor,
 }
 
 impl ShimSupervisor {
-    /// Creates the supervisor whose state is in `dir`. `directory` is the one of the group.
+    /// `dir` holds the shim's state. `directory` is the group's directory.
     pub(crate) fn new(
         group: GroupName,
         dir: PathBuf,
@@ -47,7 +47,8 @@ impl ShimSupervisor {
         Self { group, handle, running: None, events: None, workers, secrets }
     }
 
-    /// Returns how the process has ended by itself, if the news say so.
+    /// Returns a description of the exit, if the event says that the current process exited by
+    /// itself.
     fn unexpected_exit(&mut self, event: ShimUpdate) -> Option<String> {
         let exited = match event {
             ShimUpdate::Exited(exited) => exited,
@@ -60,7 +61,8 @@ impl ShimSupervisor {
                 return None;
             }
         };
-        // News can be older than the last start, and tell of an earlier process of the same release.
+        // The event may predate the last start, and refer to an earlier process of the same
+        // release.
         let ours = self.running == Some((exited.release, exited.pid));
         // A stop on request has already been reported.
         (ours && !exited.asked).then(|| {
@@ -90,8 +92,8 @@ impl Supervisor for ShimSupervisor {
         }
     }
 
-    /// Repeats the request until the result is known. An answer can be lost, for example while the host sleeps, and a
-    /// running service must not be reported as failed.
+    /// Retries until the outcome is known. A response can be lost, for example while the host is
+    /// suspended, and a running service must not be reported as failed.
     async fn start(&mut self, start: &StartParams, _: Audience) -> Result<(), String> {
         if start.command.is_empty() {
             return Err(
@@ -192,7 +194,7 @@ impl Supervisor for ShimSupervisor {
     }
 }
 
-/// Describes how a service ended, with its last output.
+/// Describes how a service exited, with its last output. Secrets are masked.
 pub(super) fn describe_exit(exited: &ExitReport, secrets: &SecretRedactor) -> String {
     let mut text = format!("ended with {}", exited.ended);
     if !exited.last_lines.is_empty() {

@@ -1,4 +1,5 @@
-//! Workers on a server without systemd. Each has a shim of its own, which outlives the daemon.
+//! Runs workers on a server without systemd. Each worker has its own shim, which outlives the
+//! daemon.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,19 +17,19 @@ use crate::secrets::SecretRedactor;
 use crate::shim::client::{ServiceHandle, ShimCommand, ShimError};
 use crate::shim::message::{ShimServiceState, StartParams};
 
-/// Name of the directory with the state of all groups' workers, beside that of the services.
+/// Holds the state of all groups' workers, next to the services' state directories.
 const WORKERS_DIR: &str = ".workers";
 
-/// Returns the directories of the workers that a group has ever had.
+/// Returns the state directories of all workers that the group ever had.
 pub(crate) fn worker_dirs(run_dir: &Path, group: &GroupName) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(run_dir.join(WORKERS_DIR).join(group.as_str()));
     entries.into_iter().flatten().flatten().map(|it| it.path()).collect()
 }
 
-/// Name of the file with the [`WorkerStopSettings`] of a worker, in its directory.
+/// File in a worker's directory that holds its [`WorkerStopSettings`].
 const STOP_SETTINGS_FILE: &str = "manner.json";
 
-/// Facts for stopping a worker whose release is not at hand.
+/// What is needed to stop a worker when its release is not available.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct WorkerStopSettings {
     is_once: bool,
@@ -36,7 +37,7 @@ struct WorkerStopSettings {
     stop_timeout: std::time::Duration,
 }
 
-/// Stops the workers that an order forbids, and waits for their end.
+/// Stops the workers that `order` does not allow to run, and waits for them to exit.
 pub(crate) async fn stop_forbidden(
     run_dir: &Path,
     group: &GroupName,
@@ -68,14 +69,14 @@ pub(crate) async fn stop_forbidden(
 pub(crate) struct ShimWorkers {
     group: GroupName,
     run_dir: PathBuf,
-    /// Directory in which the workers of a release of files run.
+    /// Working directory for the workers of a files-only release.
     directory: PathBuf,
     program: ShimCommand,
-    /// Whether they need a restart even if they run the same release.
+    /// Whether the workers must restart even if they already run the right release.
     needs_restart: bool,
-    /// Settings of those that were seen running, by their directories.
+    /// Settings of the workers known to be running, by state directory.
     running: BTreeMap<PathBuf, ProcessSpec>,
-    /// Stops that are under way. A worker may take minutes to finish its job.
+    /// Stops in progress. A worker may take minutes to finish its job.
     stops: Vec<AbortOnDropHandle<()>>,
 }
 
@@ -167,7 +168,7 @@ impl ShimWorkers {
             let desired = launch.spec.workers.iter().find(|(name, _)| dir.ends_with(name.as_str()));
             let handle = ServiceHandle::new(&dir, self.program.clone());
             let is_known = self.running.contains_key(&dir);
-            // A worker that an earlier release had gets no new shim.
+            // Do not start a new shim for a worker that only an earlier release had.
             let state = match desired.is_some() || is_known {
                 true => handle.ensure_shim().await?.state,
                 false => handle.status().await.map_or(ShimServiceState::Idle, |it| it.state),
@@ -189,7 +190,7 @@ impl ShimWorkers {
         Ok(())
     }
 
-    /// Stops all workers, as the machine shuts down.
+    /// Stops all workers, because the machine is shutting down.
     pub(super) async fn shut_down(&mut self) {
         let stops: Vec<_> = worker_dirs(&self.run_dir, &self.group)
             .into_iter()

@@ -1,6 +1,8 @@
-//! Unit whose process is the client of an engine, attached to a container.
+//! Generates the unit for a container. Its main process is the engine's client, attached to the
+//! container.
 //!
-//! The client runs as root. So no variable of a release may reach it: the engine reads them from files.
+//! The client runs as root, so no variable of a release may reach it. The engine reads the
+//! variables from files instead.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,16 +17,20 @@ use baton_api::systemctl::quote_argument;
 use baton_files::engine::ContainerEngine;
 use baton_host::config::UnitConfig;
 
-/// Script that stops and removes the container `$1` with the client `$0`, and keeps its volumes. It fails if the container
-/// stays, or if the engine does not answer within `$2` seconds.
+/// Script that stops and removes the container `$1` with the client `$0`, and keeps its volumes. It
+/// fails if the container remains, or if the engine does not respond within `$2` seconds.
 ///
-/// The socket of a dead Docker still takes requests, and never answers. But stopping or removing a container may rightly take long. So
-/// the script waits for these two requests only as long as the engine answers others.
+/// The socket of a dead Docker still accepts requests, and never responds. But stopping or removing
+/// a container may legitimately take long. So the script waits for these two requests only as long
+/// as the engine responds to others.
 ///
-/// A Docker that dies while it starts a container believes afterward that the container never ran. The processes would keep their
-/// port forever, so the script kills all that remain in the container's control group. A podman that dies while it creates a
-/// container does not list it, but keeps its name taken until `rm`. A name of hex digits is left out there: the engine would
-/// take it for the beginning of another container's id.
+/// If Docker dies while it starts a container, it believes afterward that the container never ran.
+/// The processes would keep their port forever, so the script kills all that remain in the
+/// container's control group.
+///
+/// If podman dies while it creates a container, it does not list the container, but its name stays
+/// taken until `rm`. That `rm` is skipped for a name of only hex digits, which the engine would
+/// treat as a prefix of another container's id.
 const REMOVE_SCRIPT: &str = "name=$1 within=$2; \
     exists() { all=$(timeout $within $0 ps --all --no-trunc --format={{.Names}}={{.ID}}) || exit; \
     for one in $all; do id=${one##*=}; case ,${one%=*}, in *,$name,*) return 0;; esac; done; return 1; }; \
@@ -35,16 +41,16 @@ const REMOVE_SCRIPT: &str = "name=$1 within=$2; \
     for process in $(grep -lsF $id /proc/[0-9]*/cgroup | cut -d/ -f3); do kill -9 $process 2>/dev/null; done; \
     exists || exit 0; request rm --force $name || ! exists";
 
-/// Time for which a unit that stops waits for the engine. systemd restarts a crashed Docker only after this unit has stopped.
+/// How long a stopping unit waits for the engine. It is short, because systemd restarts a crashed
+/// Docker only after this unit has stopped.
 const ENGINE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time that the engine gets beyond the time in which the container has to stop.
+/// Extra time for the engine, on top of the container's stop timeout.
 const ENGINE_GRACE: Duration = Duration::from_secs(60);
 
 /// Directory in which a container finds the credentials.
 const CREDENTIALS_DIR: &str = "/run/credentials";
 
-/// Returns the text of the unit file.
 pub fn render(unit: &UnitConfig, spec: &UnitSpec<'_>, container: &Container) -> String {
     let lines = format!(
         "{}ExecStart={}\nExecStop=-{}\nTimeoutSec={}ms\n",
@@ -56,17 +62,15 @@ pub fn render(unit: &UnitConfig, spec: &UnitSpec<'_>, container: &Container) -> 
     render_template(unit, &spec.title, spec.data_dir, engine_unit(container.config.engine), &lines)
 }
 
-/// Returns the text of a unit with a [`rescue`] before each removal of its container, unless it has those lines already.
-///
-/// # Errors
-/// The path of this program is not known.
+/// Adds a [`rescue`] step before each removal of the container in a unit's `text`, unless it has
+/// those lines already. Fails if the path of baton's executable is unknown.
 pub fn with_rescue(text: &str, group: &GroupName) -> Result<String, String> {
     let command = format!(" shim {} {group}", rescue::COMMAND);
     if text.contains(&command) {
         return Ok(text.to_owned());
     }
     let program = std::env::current_exe().map_err(|error| format!("the path of baton: {error}"))?;
-    // During an upgrade, the package has replaced the file before this daemon ends.
+    // During an upgrade, the package replaces the executable while this daemon is still running.
     let program =
         quote_argument(&format!("-:{}", program.to_string_lossy().trim_end_matches(" (deleted)")));
     let removal = exec_line(["/bin/sh", "-c", REMOVE_SCRIPT].map(String::from));
@@ -79,10 +83,8 @@ pub fn with_rescue(text: &str, group: &GroupName) -> Result<String, String> {
     Ok(lines.collect())
 }
 
-/// Returns the text of a unit that only watches an adopted container. The first deployment replaces both.
-///
-/// # Errors
-/// The engine is not installed.
+/// Returns a unit that only watches an adopted container. The first deployment replaces both. Fails
+/// if the engine is not installed.
 pub fn render_watcher(
     unit: &UnitConfig,
     engine: ContainerEngine,
@@ -90,7 +92,8 @@ pub fn render_watcher(
     data_dir: &Path,
 ) -> Result<String, String> {
     let client = engine.executable()?.display().to_string();
-    // Without this variable, podman moves the container's monitor out of the unit, where systemd would kill it.
+    // Without this variable, podman moves the container's monitor out of the unit, where systemd
+    // would kill it.
     let lines = format!(
         "UnsetEnvironment=INVOCATION_ID\nExecStartPre={client} start {name}\nExecStart={client} wait {name}\nExecStop=-{client} stop {name}\n"
     );
@@ -109,8 +112,9 @@ fn engine_unit(engine: ContainerEngine) -> &'static str {
     }
 }
 
-/// Returns the lines that every unit with a container needs. A container outlives a killed client, and a power cut leaves
-/// a stopped one. So it is removed both before the client starts and after its end.
+/// Returns the lines that every container unit needs. A container survives a killed client, and a
+/// power failure leaves a stopped container behind. So the container is removed both before the
+/// client starts and after it exits.
 pub fn settings(unit: &UnitConfig, container: &Container) -> String {
     let removal_before_start = removal_command_with_timeout(container, ENGINE_GRACE);
     let (removal, (printing, _)) = (removal_command(container), environment::for_engine(unit));
@@ -148,7 +152,7 @@ pub fn command(
     )
 }
 
-/// Returns the client with all options, also those for the server's settings and secrets.
+/// Returns the client's command line, including the options for the server's settings and secrets.
 pub fn client_args(
     unit: &UnitConfig,
     container: &Container,
@@ -172,7 +176,7 @@ pub fn client_args(
     args
 }
 
-/// Returns the text of a file for `--env-file`, which knows no quotes.
+/// The format of `--env-file` has no quoting.
 pub fn render_env_file<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     variables.map(|(name, value)| format!("{name}={value}\n")).collect()
 }
@@ -194,7 +198,8 @@ mod tests {
 
     use super::*;
 
-    /// Client of an engine that dies at the request `$DIES_AT`. From then on, each request hangs until the test is over.
+    /// Fake client whose engine dies at the request `$DIES_AT`. From then on, each request hangs
+    /// until the test is over.
     const CLIENT: &str = "[ $1 = $DIES_AT ] && touch dead
         while [ -e dead ]; do sleep 0.1; done
         echo shop=no-control-group-has-this-id";

@@ -1,5 +1,5 @@
-//! Drop-in file of a unit, by which its processes see the files of a release at the service's usual directory. This holds
-//! for whoever starts the unit. A running process is not affected.
+//! Drop-in file that mounts a release at the usual directory of an adopted unit. The mount applies
+//! no matter who starts the unit. A process that is already running is not affected.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,16 +13,15 @@ use baton_files::access::FileAccess;
 use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically_with;
 
-/// Name of the drop-in file, and its first words.
+/// Name of the drop-in file, and its header.
 const FILE: &str = "baton.conf";
 const WRITTEN_BY_BATON: &str = "# Written by baton";
 
-/// Returns the path of the drop-in file.
 pub fn path(unit: &UnitConfig) -> PathBuf {
     Path::new(UNIT_DIR).join(format!("{}.d", unit.name)).join(FILE)
 }
 
-/// Returns the text of the drop-in file. `release` is the link to the files; without it the service's own files stay
+/// `release` is the link to the release's files. Without it, the service's original files stay
 /// visible.
 pub fn render(unit: &UnitConfig, release: Option<&Path>, exports: ExportHandling) -> String {
     // At a shutdown, baton drains the service before systemd stops it.
@@ -50,11 +49,7 @@ pub fn settings(unit: &UnitConfig, release: Option<&Path>, exports: ExportHandli
     lines
 }
 
-/// Writes the drop-in file, or removes it if there is no text. Returns whether anything has changed, so that systemd must
-/// read it.
-///
-/// # Errors
-/// The file cannot be written or removed.
+/// Writes the drop-in file, or removes it if `text` is `None`. Returns whether systemd must reload.
 pub fn write_or_remove(unit: &UnitConfig, text: Option<&str>) -> io::Result<bool> {
     let text = text.map(baton_host::systemd_compat::adapt_unit).transpose()?;
     let text = text.as_deref();
@@ -79,11 +74,8 @@ pub fn write_or_remove(unit: &UnitConfig, text: Option<&str>) -> io::Result<bool
     Ok(true)
 }
 
-/// Removes the drop-in files that mount a release of a group, except those of the `units`. `link` is the group's link to its release.
-/// Returns the units that had one.
-///
-/// # Errors
-/// A file cannot be removed.
+/// Removes the drop-in files that mount a release of a group, except those of `units`. `link` is
+/// the group's link to its release. Returns the units whose file was removed.
 pub fn remove_others(link: &Path, units: &[String]) -> io::Result<Vec<String>> {
     let mounts =
         ["", WORKERS_LINK].map(|end| format!("\nBindReadOnlyPaths={}{end}:", link.display()));
@@ -103,7 +95,8 @@ pub fn remove_others(link: &Path, units: &[String]) -> io::Result<Vec<String>> {
     Ok(removed)
 }
 
-/// Returns the link of each group whose release a drop-in file mounts, whether or not `node.toml` still names the unit.
+/// Returns the link of each group whose release a drop-in file mounts, whether or not `node.toml`
+/// still names the unit.
 pub fn mounted_links() -> Vec<PathBuf> {
     let units = std::fs::read_dir(UNIT_DIR).into_iter().flatten().flatten();
     let texts = units.filter_map(|entry| std::fs::read_to_string(entry.path().join(FILE)).ok());

@@ -1,6 +1,8 @@
-//! Unit that copies an `env_file` into memory without `export` and a byte order mark, before each start of a unit that needs the copy.
+//! Helper unit that copies an `env_file` into memory without `export` and without a byte order
+//! mark. It runs before each start of a unit that needs the copy.
 //!
-//! This cannot be a command of the service's unit. There it would run as root with the mounts and the variables of a release.
+//! This cannot be a command in the service's unit, where it would run as root with the mounts and
+//! variables of a release.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,7 +11,8 @@ use super::environment::{ENV_OUTPUT_DIR, FILE_COPY_EXTENSION, sed_copy_command};
 use super::{UNIT_DIR, unit_file};
 use crate::env_files::{SED_FOR_SYSTEMD, has_prefixes};
 
-/// Beginning of the names of these units. No unit of a group has a colon there.
+/// Name prefix of these units. It cannot clash with a group's unit, which has no colon at that
+/// position.
 const PREFIX: &str = "baton:variables-";
 
 fn stem(file: &Path) -> String {
@@ -20,7 +23,7 @@ fn copy_path(file: &Path) -> PathBuf {
     Path::new(ENV_OUTPUT_DIR).join(format!("{}.{FILE_COPY_EXTENSION}", stem(file)))
 }
 
-/// Writes the unit if the file needs it. Returns whether systemd must read it.
+/// Writes the unit if `file` needs it. Returns whether systemd must reload.
 pub(crate) fn ensure_unit(file: &Path) -> io::Result<bool> {
     if !has_prefixes(file) {
         return Ok(false);
@@ -41,9 +44,11 @@ pub(crate) fn ensure_unit(file: &Path) -> io::Result<bool> {
     unit_file::write(&format!("{}.service", stem(file)), &text)
 }
 
-/// Returns the lines with which a unit gets the copy, if the file needs one. They go on in the section `[Service]`.
+/// Returns the lines that give a unit the copy, if `file` needs one. They end inside the
+/// `[Service]` section.
 ///
-/// A unit that somebody else wrote may make the file itself, or wait for the unit that does. So it `also_reads` the file.
+/// An adopted unit may create the file itself, or wait for a unit that does. With `also_reads`, it
+/// reads the original file too.
 pub(super) fn lines(file: &Path, also_reads: bool) -> Option<String> {
     let (name, copy) = (format!("{}.service", stem(file)), copy_path(file));
     let files = match also_reads {
@@ -73,7 +78,7 @@ pub(crate) fn remove_unused() {
         if !files.any(|file| {
             std::fs::read_to_string(file).is_ok_and(|text| text.contains(&format!("Wants={stem}")))
         }) {
-            // A file that stays does no harm, and the next start of the daemon tries again.
+            // A leftover file does no harm, and the next start of the daemon tries again.
             let _ = (
                 std::fs::remove_file(unit),
                 std::fs::remove_file(

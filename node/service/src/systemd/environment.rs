@@ -1,7 +1,8 @@
-//! Lines of a unit file that give the server's settings and secrets to a service.
+//! Generates the unit lines that pass the server's settings and secrets to a service.
 //!
-//! systemd reads the values itself before each start, so that services start without baton, and so that no value stands
-//! in a unit file. It drops a line with `export`, so `sed` first copies such a file into memory without that word.
+//! systemd reads the values itself before each start, so that services can start without baton, and
+//! no value appears in a unit file. systemd drops lines that begin with `export`, so `sed` first
+//! copies such a file into memory without that keyword.
 
 use std::path::{Path, PathBuf};
 
@@ -10,41 +11,42 @@ use crate::env_files::{SED_FOR_ENGINES, SED_FOR_SYSTEMD};
 use baton_api::systemctl::quote_argument;
 use baton_host::config::{UnitConfig, UnitEnvironment};
 
-/// Directory for the output of the commands that print settings. It is in memory, and only root can open it.
+/// Directory for the output of `env_command`. It is in memory, and only root can open it.
 pub(crate) const ENV_OUTPUT_DIR: &str = "/run/baton-env";
 
-/// Script that writes the output of the command in its arguments to the file `$0`. It runs as root, so the variables of the
-/// release must not reach the command.
+/// Script that writes the output of the command in its arguments to the file `$0`. It runs as root,
+/// so the variables of the release must not reach the command.
 const CAPTURE_SCRIPT: &str = "umask 077; /bin/mkdir -p \"${0%/*}\" && /usr/bin/env -i HOME=/root \
     PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \"$@\" >\"$0\"";
 
-/// End of that script. It keeps the output for the last two starts, because the daemon must hide these values in the last lines
-/// of a process that has ended, and systemd may have started the next one by then.
+/// Suffix of [`CAPTURE_SCRIPT`] that keeps the output of the last two starts. The daemon must
+/// redact these values from the last lines of a process that has exited, and systemd may have
+/// started the next one by then.
 const KEEP_OUTPUT_SCRIPT: &str =
     " || exit; /bin/mv -f \"$0.last\" \"$0.earlier\" 2>/dev/null; exec /bin/cp \"$0\" \"$0.last\"";
 
-/// Beginning of the names of the units that run a person's command. No report quotes them.
+/// Name prefix of the units that run an admin's command. No report quotes their output.
 pub const RUN_PREFIX: &str = "baton-run-";
 
-/// Script that writes the output of `sed` with its arguments to the file `$0`. After a failure, no earlier output is left.
+/// Script that writes the output of `sed` with its arguments to the file `$0`. After a failure, no
+/// earlier output is left.
 const SED_COPY_SCRIPT: &str = "umask 077; /bin/mkdir -p \"${0%/*}\" && /bin/sed \"$@\" >\"$0.new\" && exec /bin/mv -f \"$0.new\" \"$0\"; \
     /bin/rm -f \"$0\" \"$0.new\"; exit 1";
 
-/// Endings of these copies of `env_file`, and of the output of `env_command`.
+/// Extensions of the cleaned copies of `env_file`, and of the output of `env_command`.
 pub(crate) const FILE_COPY_EXTENSION: &str = "file.plain";
 pub(crate) const OUTPUT_COPY_EXTENSION: &str = "env.plain";
 
-/// Fate of lines that begin with `export` or a byte order mark.
+/// What happens to lines that begin with `export` or a byte order mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExportHandling {
-    /// systemd gets the files as they are.
+    /// systemd gets the files unchanged, and drops those lines.
     Dropped,
-    /// A program of root removes these prefixes.
+    /// A helper that runs as root strips the prefixes.
     Stripped,
 }
 
 impl ExportHandling {
-    /// Returns what the text of a unit file does.
     pub(crate) fn from_unit_text(text: &str) -> Self {
         if [FILE_COPY_EXTENSION, OUTPUT_COPY_EXTENSION].iter().any(|it| text.contains(it)) {
             Self::Stripped
@@ -88,7 +90,8 @@ pub(crate) fn lines(unit: &UnitConfig, exports: ExportHandling) -> String {
     text
 }
 
-/// Returns the lines that write the files for a container engine, and these files.
+/// Returns the unit lines that write the env files for a container engine, and the paths of those
+/// files.
 pub(super) fn for_engine(unit: &UnitConfig) -> (String, Vec<PathBuf>) {
     let UnitEnvironment { file, command, .. } = &unit.environment;
     let sources = [
@@ -114,7 +117,7 @@ fn sed_copy_lines(source: &Path, copy: &Path, sed: [&str; 2]) -> String {
     )
 }
 
-/// Returns the command that copies a file with these arguments of `sed`.
+/// Returns the command that copies a file through `sed` with these arguments.
 pub(super) fn sed_copy_command(source: &Path, copy: &Path, sed: [&str; 2]) -> String {
     let (source, copy) = (source.to_string_lossy(), copy.to_string_lossy());
     format!(
@@ -127,7 +130,7 @@ fn copy_path(unit: &UnitConfig, extension: &str) -> PathBuf {
     output_path(unit).with_extension(extension)
 }
 
-/// Returns the lines that run the command which prints settings, if there is one.
+/// Returns the lines that run `env_command`, if there is one.
 fn env_command_lines(unit: &UnitConfig) -> String {
     let (command, printed) = (&unit.environment.command, output_path(unit).display().to_string());
     if command.is_empty() {
@@ -138,12 +141,13 @@ fn env_command_lines(unit: &UnitConfig) -> String {
             .concat();
     let args = ["-c", &script, &printed].into_iter().chain(command.iter().map(String::as_str));
     let args: Vec<_> = args.map(quote_argument).collect();
-    // `+` runs as root and `:` leaves `$` to the shell. Commands that reload or stop the service need the file, too.
+    // `+` runs as root and `:` leaves `$` to the shell. Commands that reload or stop the service
+    // need the file, too.
     format!("ExecStartPre=+:/bin/sh {}\nExecStopPost=+-/bin/rm -f {printed}\n", args.join(" "))
 }
 
-/// Returns the line that deletes what a command has printed as soon as the unit has started. For units whose only process
-/// has read the file by then.
+/// Returns the line that deletes the output of `env_command` as soon as the unit has started. Use
+/// it for units whose only process has read the file by then.
 pub fn cleanup_line(unit: &UnitConfig) -> String {
     match unit.environment.command.is_empty() {
         true => String::new(),
@@ -156,17 +160,18 @@ pub fn cleanup_line(unit: &UnitConfig) -> String {
     }
 }
 
-/// Returns the file in which the daemon hands the variables of a build to the command that runs it.
+/// Returns the file through which the daemon passes the variables of a build to the command that
+/// runs it.
 pub fn build_env_file(group: &str) -> PathBuf {
     Path::new(ENV_OUTPUT_DIR).join(format!("baton-build@{group}.env"))
 }
 
-/// Whether a file holds what a command has printed for the present start of a service.
+/// Returns whether `path` holds the output of `env_command` for the current start of a service.
 pub fn is_env_output(path: &Path) -> bool {
     path.starts_with(ENV_OUTPUT_DIR)
 }
 
-/// Deletes the output that was kept for a unit, once no report can quote that unit any more.
+/// Call this once no report can quote the unit any more.
 pub fn remove_kept_output(unit: &str) {
     for extension in ["env.last", "env.earlier"] {
         // Most units have no such file.
@@ -174,7 +179,7 @@ pub fn remove_kept_output(unit: &str) {
     }
 }
 
-/// Returns the file with what the command has printed for the last start of a unit.
+/// Returns the file with the output of `env_command` at the unit's last start.
 pub(crate) fn last_output_path(unit: &UnitConfig) -> PathBuf {
     copy_path(unit, "env.last")
 }

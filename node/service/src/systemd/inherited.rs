@@ -1,12 +1,12 @@
-//! Settings of a service's unit for a command beside the service: a task, or a command of a person.
+//! Extracts the settings of a service's unit that a task, or an admin's command, inherits.
 
 use std::path::Path;
 
 use super::{SERVICE, Systemd, SystemdError, UNIT};
 
-/// Settings of a service that do not fit a command beside it. To these come all commands, whose names begin with `Exec`.
-/// systemd deletes a `RuntimeDirectory` with the unit, and the service still needs it. After a timeout, no process of the
-/// command may live on.
+/// Settings that a command must not inherit, in addition to all `Exec*` settings. systemd deletes a
+/// `RuntimeDirectory` together with the unit, and the service still needs it. And after a timeout,
+/// no process of the command may survive.
 const NOT_INHERITED: [&str; 16] = [
     "Type",
     "Restart",
@@ -27,20 +27,13 @@ const NOT_INHERITED: [&str; 16] = [
 ];
 
 impl Systemd {
-    /// Returns the time that a service has to stop.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
     pub async fn stop_timeout(&mut self, unit: &str) -> Result<std::time::Duration, SystemdError> {
         let path = self.path(unit).await?;
         self.get(&path, SERVICE, "TimeoutStopUSec").await.map(std::time::Duration::from_micros)
     }
 
-    /// Returns the settings of a service that also fit a command beside it, one in each line. `excluded_file` is a file of the
-    /// unit to leave out. `None` if systemd cannot load the unit.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
+    /// Returns the settings that a command inherits from a service, one per line. `excluded_file`
+    /// is a file of the unit to skip. Returns `None` if systemd cannot load the unit.
     pub async fn inheritable_settings(
         &mut self,
         unit: &str,
@@ -61,7 +54,7 @@ impl Systemd {
             let text = text.map_err(|error| SystemdError::File(file.into(), error))?;
             lines.push_str(&inheritable_lines(&text, unit));
         }
-        // A dynamic user has the name of the service, and the command has another.
+        // A dynamic user is named after its unit, and the command's unit has another name.
         let user: String = self.get(&path, SERVICE, "User").await?;
         if !user.is_empty() {
             lines.push_str(&format!("User={user}\n"));
@@ -70,19 +63,18 @@ impl Systemd {
     }
 }
 
-/// Line of a unit file.
+/// One `key=value` line of a unit file.
 #[derive(Clone, Debug)]
 pub struct UnitDirective {
     /// Section, without its brackets.
     pub section: String,
-    /// Name of the setting.
     pub key: String,
-    /// Value, in which the unit's name is filled in.
+    /// Value with its specifiers expanded.
     pub value: String,
 }
 
 impl UnitDirective {
-    /// Returns the lines in the text of one of a unit's files.
+    /// Parses the text of one of the files of `unit`.
     pub fn parse_all(text: &str, unit: &str) -> Vec<Self> {
         let is_comment = |line: &&str| line.trim_start().starts_with(['#', ';']);
         let lines: Vec<_> = text.lines().filter(|line| !is_comment(line)).collect();
@@ -101,7 +93,7 @@ impl UnitDirective {
         settings
     }
 
-    /// Whether it also fits another command with the same user and files.
+    /// Returns whether the setting also suits another command with the same user and files.
     pub fn is_inheritable(&self) -> bool {
         self.section == "Service"
             && !self.key.starts_with("Exec")
@@ -109,7 +101,6 @@ impl UnitDirective {
     }
 }
 
-/// Returns the fitting settings in the section `[Service]` of a unit file.
 fn inheritable_lines(text: &str, unit: &str) -> String {
     UnitDirective::parse_all(text, unit)
         .into_iter()
@@ -118,7 +109,8 @@ fn inheritable_lines(text: &str, unit: &str) -> String {
         .collect()
 }
 
-/// Replaces the specifiers for parts of the unit's name, and for directories (systemd.unit(5), "Specifiers").
+/// Replaces the specifiers for parts of the unit's name, and for directories (systemd.unit(5),
+/// "Specifiers").
 fn expand_specifiers(value: &str, unit: &str) -> String {
     let stem = unit.trim_end_matches(".service");
     let (prefix, instance) = stem.split_once('@').unwrap_or((stem, ""));
@@ -149,7 +141,7 @@ fn expand_specifiers(value: &str, unit: &str) -> String {
     expanded
 }
 
-/// Returns a part of a unit's name as it was before systemd-escape(1).
+/// Reverses systemd-escape(1).
 fn unescape(text: &str) -> String {
     let mut parts = text.split("\\x");
     let mut bytes = parts.next().unwrap_or_default().replace('-', "/").into_bytes();

@@ -1,4 +1,4 @@
-//! Last lines of a unit, from the journal.
+//! Reads the last lines of a unit from the journal, to explain why it failed.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -7,17 +7,17 @@ use serde_json::Value;
 
 use crate::excerpt;
 
-/// Pause that the journal gets to take a service's last lines.
+/// Time for the journal to receive a service's last lines.
 const JOURNAL_LAG: Duration = Duration::from_millis(200);
 
-/// Longest wait for a journal that is behind.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Messages of systemd that are read for one report. Each line of an `env_file` may cause one that is left out.
+/// Limit on systemd's messages that are read for one report. Each line of an `env_file` may cause a
+/// message that is filtered out.
 const SYSTEMD_MESSAGES_MAX: usize = 200;
 
-/// Returns an excerpt of what the processes of one start of a unit have written to the journal. If there are none,
-/// systemd's own lines say why no process was started.
+/// Returns an excerpt of the output of one invocation of a unit. If there is no output, returns
+/// systemd's own messages, which explain why no process started.
 pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
     tokio::time::sleep(JOURNAL_LAG).await;
     sync().await;
@@ -35,15 +35,17 @@ pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
     read.await.unwrap_or_default()
 }
 
-/// Waits until the journal has stored what was sent to it. If that fails, a report has the lines that are there.
+/// Waits until the journal has stored what was sent to it. If that fails, the report uses the lines
+/// that are already there.
 async fn sync() {
     let mut command = tokio::process::Command::new("journalctl");
     command.arg("--sync").stdin(Stdio::null()).kill_on_drop(true);
     let _ = tokio::time::timeout(SYNC_TIMEOUT, command.output()).await;
 }
 
-/// Returns the lines that a unit has written since one of its starts, and that the journal has assigned to no start. That happens if
-/// it reads them only after the unit has ended: on a busy machine, a service that crashes at once is faster.
+/// Returns the lines that a unit has written since an invocation began, but that the journal has
+/// attributed to no invocation. That happens if the journal reads them after the unit has exited,
+/// for example when a service crashes at once on a busy machine.
 fn unattributed_lines(invocation: &str, lines: usize) -> Vec<String> {
     let of_systemd = entries(&[invocation, "_PID=1"], SYSTEMD_MESSAGES_MAX);
     let first = |field: &str| of_systemd.first()?.get(field)?.as_str();
@@ -55,8 +57,8 @@ fn unattributed_lines(invocation: &str, lines: usize) -> Vec<String> {
     written.iter().filter_map(message).collect()
 }
 
-/// Returns systemd's own last messages about one start of a unit. A message that quotes an assignment may have several lines, so
-/// the messages are read one by one.
+/// Returns systemd's own last messages about one invocation. A message that quotes an assignment
+/// may span several lines, so whole messages are filtered instead of lines.
 fn systemd_messages(invocation: &str, lines: usize) -> Vec<String> {
     let entries = entries(&[invocation, "_PID=1"], SYSTEMD_MESSAGES_MAX);
     let mut messages: Vec<_> = entries.iter().filter_map(message).collect();
@@ -70,12 +72,14 @@ fn entries(filters: &[&str], count: usize) -> Vec<Value> {
     lines.iter().filter_map(|line| serde_json::from_str(line).ok()).collect()
 }
 
-/// Returns the text of an entry. A message with bytes that are not text is no JSON string, and may quote anything.
+/// Returns the text of an entry. A message with binary data is not a JSON string, and is skipped
+/// because it may quote anything.
 fn message(entry: &Value) -> Option<String> {
     Some(entry.get("MESSAGE")?.as_str()?.to_owned())
 }
 
-/// Recognizes systemd's complaints about a line of an `EnvironmentFile`. They contain the value, however short it is.
+/// Recognizes systemd's complaints about a line of an `EnvironmentFile`. They contain the value,
+/// however short it is.
 fn quotes_assignment(message: &str) -> bool {
     let message = message.to_lowercase();
     ["invalid environment assignment", "invalid utf-8 value for key", "invalid utf-8 in key"]
@@ -83,14 +87,16 @@ fn quotes_assignment(message: &str) -> bool {
         .any(|complaint| message.contains(complaint))
 }
 
-/// Recognizes lines such as `2026-12-25 20:12:11.56 +0000 UTC m=+1.27 container died f7e2… (image=…)`. podman writes them
-/// from inside the unit, and they are so long that they would push the service's own error out of a report.
+/// Recognizes lines such as `2026-12-25 20:12:11.56 +0000 UTC m=+1.27 container died f7e2…
+/// (image=…)`. podman writes them from inside the unit, and they are so long that they would push
+/// the service's own error out of a report.
 fn is_podman_event(line: &str) -> bool {
     let subject = line.split_once(" m=+").and_then(|(_, event)| event.split(' ').nth(1));
     matches!(subject, Some("container" | "image" | "volume"))
 }
 
-/// Returns the last lines that the processes of a unit have written since a time of the wall clock. Blocks.
+/// Returns the last lines that the processes of a unit have written since a time of the wall clock.
+/// Blocks.
 pub(crate) fn lines_since(unit: &str, since: Duration) -> Vec<String> {
     let since = format!("--since=@{}.{:06}", since.as_secs(), since.subsec_micros());
     journalctl(&[&since, &format!("_SYSTEMD_UNIT={unit}")], excerpt::INPUT_LINES_MAX)

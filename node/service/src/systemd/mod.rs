@@ -1,11 +1,15 @@
-//! Units of systemd: their state, and restarts, over the system's message bus.
+//! D-Bus client for systemd, and the unit files that baton generates.
 //!
-//! * `drop_in`: file that shows the processes of an adopted unit the files of a release
-//! * `unit_file`: unit of a service that has none of its own; `user`: the user that it runs as; `container`: lines for an image
-//! * `stop`: lines that stop such a service; `journal`: the last lines of a unit; `stderr`: those of one stream
-//! * `environment`: settings and secrets that the server gives to a service
-//! * `task`: unit that runs one task of a release; `inherited`: settings of the service that it shares
-//! * `mounts`: files that a process sees; `socket`: listening socket that two instances share
+//! - `unit_file`: the unit of a service that has none yet; `container`: its lines for an image;
+//!   `stop`: its lines for stopping
+//! - `drop_in`: the file that mounts a release into an adopted unit
+//! - `environment`: settings and secrets that the server gives to a service; `env_file_copy`:
+//!   copies of env files that systemd can parse
+//! - `task`: the unit that runs one task of a release; `inherited`: the settings that it shares
+//!   with the service
+//! - `journal`: the last lines of a unit; `stderr`: those of its stderr alone
+//! - `mounts`: the release that a process sees; `socket`: a listening socket that two instances
+//!   share
 
 pub mod container;
 pub mod drop_in;
@@ -30,33 +34,28 @@ use tokio::time::timeout;
 use zbus::Connection;
 use zbus::zvariant::{DynamicType, OwnedObjectPath, OwnedValue, Type};
 
-/// Name of systemd on the message bus, and path of its manager.
 const BUS_NAME: &str = "org.freedesktop.systemd1";
 const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 
-/// Directory of unit files that the administrator of a server owns.
+/// Directory for the unit files of the server's admin.
 pub const UNIT_DIR: &str = "/etc/systemd/system";
 
 const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 const UNIT: &str = "org.freedesktop.systemd1.Unit";
 const SERVICE: &str = "org.freedesktop.systemd1.Service";
 
-/// Time limit for an answer. A reload of all units takes the longest: seconds on a server with thousands.
+/// The slowest call is a reload, which takes seconds on a server with thousands of units.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Interval at which the end of a job is looked for.
 pub const JOB_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Reason why systemd did not do what was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum SystemdError {
-    /// The request or the connection failed.
     #[error("systemd: {0}")]
     Bus(#[from] zbus::Error),
     /// A property has another type than expected.
     #[error("systemd: {0}")]
     Value(#[from] zbus::zvariant::Error),
-    /// There was no answer in time.
     #[error("systemd did not answer within {CALL_TIMEOUT:?}")]
     Timeout,
     /// A file of a unit cannot be used.
@@ -65,7 +64,7 @@ pub enum SystemdError {
 }
 
 impl SystemdError {
-    /// Whether systemd has answered with an error, and so has not done what was asked.
+    /// Returns whether systemd has responded with an error, and so has not performed the request.
     pub fn is_rejection(&self) -> bool {
         matches!(self, Self::Bus(zbus::Error::MethodError(..)))
     }
@@ -78,19 +77,19 @@ pub enum UnitState {
     Running {
         /// Id of the main process.
         process: u32,
-        /// Id of this start, unique for ever.
+        /// systemd's invocation id, which is unique for each start.
         invocation: String,
     },
     /// The unit is starting, and its main process does not run yet.
     Starting,
     /// The main process is stopping or has ended, and may be started again.
     Ended {
-        /// Id of the last start.
+        /// Invocation id of the last start.
         invocation: String,
     },
     /// The service failed, and systemd does not start it again.
     Failed {
-        /// Id of the last start.
+        /// Invocation id of the last start.
         invocation: String,
         /// Value of the unit's `Result`, such as `exit-code`.
         result: String,
@@ -100,7 +99,7 @@ pub enum UnitState {
 }
 
 impl UnitState {
-    /// Returns the id of the start whose processes may still exist.
+    /// Returns the id of the invocation whose processes may still exist.
     pub fn live_invocation(&self) -> Option<&str> {
         match self {
             Self::Running { invocation, .. } | Self::Ended { invocation } => Some(invocation),
@@ -114,13 +113,13 @@ impl UnitState {
 pub struct UnitSettings {
     /// Directory in which the service starts; empty if the unit names none.
     pub directory: String,
-    /// Directory that the service sees as the root of all files; empty for the server's own.
+    /// `RootDirectory` of the service; empty if it has none.
     pub root: String,
     /// User that the processes run as; empty for root.
     pub user: String,
     /// Control group of the processes; empty if none runs.
     pub cgroup: String,
-    /// Start of the main process.
+    /// When the main process started.
     pub started: SystemTime,
 }
 
@@ -131,10 +130,6 @@ pub struct Systemd {
 }
 
 impl Systemd {
-    /// Returns the state of a unit.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
     pub async fn state(&mut self, unit: &str) -> Result<UnitState, SystemdError> {
         let path = self.path(unit).await?;
         let active: String = self.get(&path, UNIT, "ActiveState").await?;
@@ -154,25 +149,19 @@ impl Systemd {
         })
     }
 
-    /// Returns how often systemd has restarted a service by itself since a person or baton last started it.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
+    /// Returns how often systemd has restarted a service automatically since an admin or baton last
+    /// started it.
     pub async fn restarts(&mut self, unit: &str) -> Result<u32, SystemdError> {
         let path = self.path(unit).await?;
         self.get(&path, SERVICE, "NRestarts").await
     }
 
-    /// Returns whether a service has ended by itself, and systemd pauses before it starts it again.
+    /// Returns whether a service has exited, and systemd is waiting to restart it.
     async fn waits_for_restart(&mut self, path: &OwnedObjectPath) -> Result<bool, SystemdError> {
         let phase: String = self.get(path, UNIT, "SubState").await?;
         Ok(phase.starts_with("auto-restart"))
     }
 
-    /// Returns the settings of a unit.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
     pub async fn settings(&mut self, unit: &str) -> Result<UnitSettings, SystemdError> {
         let path = self.path(unit).await?;
         Ok(UnitSettings {
@@ -185,10 +174,7 @@ impl Systemd {
         })
     }
 
-    /// Returns the files with settings that a unit's processes get.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
+    /// Returns the paths of a unit's `EnvironmentFile` settings.
     pub async fn environment_files(&mut self, unit: &str) -> Result<Vec<PathBuf>, SystemdError> {
         let path = self.path(unit).await?;
         let files = self.property(&path, SERVICE, "EnvironmentFiles").await?;
@@ -196,10 +182,7 @@ impl Systemd {
         Ok(files.into_iter().map(|(path, _)| path.into()).collect())
     }
 
-    /// Returns whether a job waits or runs for a unit, such as a restart.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
+    /// Returns whether a job, such as a restart, is queued or running for a unit.
     pub async fn has_job(&mut self, unit: &str) -> Result<bool, SystemdError> {
         let path = self.path(unit).await?;
         let job: OwnedValue = self.property(&path, UNIT, "Job").await?;
@@ -207,10 +190,8 @@ impl Systemd {
         Ok(number != 0)
     }
 
-    /// Orders one restart job, which also restarts the units that depend on this one. An inactive unit is started.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
+    /// Queues one restart job, which also restarts the units that depend on this one. An inactive
+    /// unit is started.
     pub async fn restart(&mut self, unit: &str) -> Result<(), SystemdError> {
         // Earlier failures must not count against another release.
         self.reset_failed(unit).await?;
@@ -218,19 +199,11 @@ impl Systemd {
         job.map(|_: OwnedObjectPath| ())
     }
 
-    /// Orders the start of a unit.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
     pub async fn start(&mut self, unit: &str) -> Result<(), SystemdError> {
         let job = self.call(MANAGER_PATH, MANAGER, "StartUnit", &(unit, "replace")).await;
         job.map(|_: OwnedObjectPath| ())
     }
 
-    /// Orders the stop of a unit.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
     pub async fn request_stop(&mut self, unit: &str) -> Result<(), SystemdError> {
         if self.state(unit).await? != UnitState::Inactive {
             let _: OwnedObjectPath =
@@ -239,10 +212,8 @@ impl Systemd {
         Ok(())
     }
 
-    /// Stops a unit, and waits for the end of its processes. systemd ends every job by itself.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
+    /// Stops a unit, and waits until its processes have exited. No timeout is needed, because
+    /// systemd finishes every job by itself.
     pub async fn stop(&mut self, unit: &str) -> Result<(), SystemdError> {
         self.request_stop(unit).await?;
         while self.has_job(unit).await? {
@@ -251,19 +222,13 @@ impl Systemd {
         self.reset_failed(unit).await
     }
 
-    /// Returns whether a unit of any kind is active.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
+    /// Returns whether a unit of any type is active.
     pub async fn is_active(&mut self, unit: &str) -> Result<bool, SystemdError> {
         let path = self.path(unit).await?;
         Ok(self.get::<String>(&path, UNIT, "ActiveState").await? == "active")
     }
 
     /// Sets whether a unit starts at boot.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
     pub async fn set_enabled(&mut self, unit: &str, is_enabled: bool) -> Result<(), SystemdError> {
         type Changes = Vec<(String, String, String)>;
         let changes = if is_enabled {
@@ -277,24 +242,19 @@ impl Systemd {
         if changes.is_empty() { Ok(()) } else { self.reload().await }
     }
 
-    /// Resets the failures of a unit. systemd refuses that for a unit that is not loaded, which has none.
+    /// systemd rejects this for a unit that is not loaded. That is fine, because such a unit has no
+    /// failures.
     async fn reset_failed(&mut self, unit: &str) -> Result<(), SystemdError> {
         let reset = self.call(MANAGER_PATH, MANAGER, "ResetFailedUnit", &(unit,)).await;
         reset.or_else(|error| if error.is_rejection() { Ok(()) } else { Err(error) })
     }
 
-    /// Makes systemd read all unit files again. Services are not affected.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
+    /// Makes systemd reread all unit files. Running services are not affected.
     pub async fn reload(&mut self) -> Result<(), SystemdError> {
         self.call(MANAGER_PATH, MANAGER, "Reload", &()).await
     }
 
     /// Returns whether the unit's files have changed since systemd read them.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
     pub async fn needs_reload(&mut self, unit: &str) -> Result<bool, SystemdError> {
         let path = self.path(unit).await?;
         self.get(&path, UNIT, "NeedDaemonReload").await
@@ -351,8 +311,8 @@ impl Systemd {
     }
 }
 
-/// Returns whether systemd, as the first process of the system, has started this process as root. Only then do the
-/// services of this daemon become units: a daemon that somebody starts by hand must not change the system's units.
+/// Returns whether systemd, as PID 1, has started this process as root. Only then does the daemon
+/// run its services as units: a daemon that is started by hand must not change the system's units.
 pub fn runs_this_process() -> bool {
     let is_root = rustix::process::geteuid().is_root();
     is_root && parent_id() == 1 && Path::new("/run/systemd/system").is_dir()

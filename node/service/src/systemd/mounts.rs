@@ -1,4 +1,4 @@
-//! Files that a process sees at a directory.
+//! Finds out from a process's mounts which release it runs.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,11 +8,9 @@ use baton_base::id::ReleaseId;
 use baton_host::mounts::{self, Mount};
 use baton_host::store::release_of_tree;
 
-/// Returns the release that is mounted for a process, and its place. That is `directory`, unless `node.toml` has named another one since
-/// the start of the process.
-///
-/// # Errors
-/// The process has ended, for example.
+/// Returns the release that is mounted for a process, and its mount point. That is `directory`,
+/// unless `node.toml` has changed since the process started. Fails if the process has exited, for
+/// example.
 pub fn mounted_release(process: u32, directory: &Path) -> io::Result<Option<(ReleaseId, PathBuf)>> {
     // An administrator may have mounted a release for the whole server.
     let host_points = mounts::points()?;
@@ -22,12 +20,12 @@ pub fn mounted_release(process: u32, directory: &Path) -> io::Result<Option<(Rel
     Ok(own.filter_map(release).min_by_key(|(_, point)| point.iter().count()))
 }
 
-/// Whether systemd is still preparing a process for a unit. Until the process runs the unit's program, it may see other
-/// files than that will.
+/// Returns whether systemd is still setting up a process for a unit. Until the process executes the
+/// unit's command, it may see different files than that command will.
 pub fn is_being_prepared(process: u32) -> bool {
     let program = std::fs::read_link(format!("/proc/{process}/exe"));
     let name = program.as_deref().ok().and_then(Path::file_name);
-    // In the middle of an exec, a process has its new program, but no arguments yet.
+    // In the middle of an exec, a process already has its new executable, but no arguments yet.
     let lacks_arguments = || {
         std::fs::read(format!("/proc/{process}/cmdline")).is_ok_and(|cmdline| cmdline.is_empty())
     };

@@ -1,5 +1,5 @@
-//! Listening socket that systemd passes to the instances of a service (systemd.socket(5)). It stays open while any of them
-//! runs, so that connections wait in its queue and are never refused.
+//! Listening socket that systemd passes to the instances of a service (systemd.socket(5)). It stays
+//! open while any of them runs, so that connections wait in its queue and are never refused.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -7,12 +7,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use super::unit_file::write;
 use baton_host::config::UnitConfig;
 
-/// Socket unit of a service.
 pub struct SocketUnit {
-    /// Name of the unit.
     pub name: String,
     address: SocketAddr,
-    /// Name of the unit that a connection starts.
+    /// Name of the dummy service that a connection activates.
     placeholder: String,
 }
 
@@ -35,8 +33,8 @@ impl SocketUnit {
         }
     }
 
-    /// Returns the end of a unit file whose process gets the socket. Without `NonBlocking`, each start would make the socket
-    /// block, also for the instance that serves.
+    /// Returns the lines to append to a unit whose process gets the socket. Without `NonBlocking`,
+    /// each start would switch the socket to blocking mode, even for the instance that is serving.
     pub fn lines(&self) -> String {
         format!(
             "\n[Unit]\nRequires={name}\n\n[Service]\nSockets={name}\nNonBlocking=yes\n",
@@ -44,10 +42,7 @@ impl SocketUnit {
         )
     }
 
-    /// Writes the socket's units. Returns whether anything has changed, so that systemd must read it.
-    ///
-    /// # Errors
-    /// A file cannot be written.
+    /// Writes the socket's units. Returns whether systemd must reload.
     pub fn write(&self) -> io::Result<bool> {
         let Self { name, address, placeholder } = self;
         let socket = format!(

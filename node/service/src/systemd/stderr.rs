@@ -1,5 +1,5 @@
-//! The standard error of a task, apart from its output. Many programs write their buffered output after their error, and push that out of
-//! the last lines.
+//! Captures the stderr of a task separately from its stdout. Many programs flush their buffered
+//! stdout after an error, which pushes the error out of the last lines.
 
 use std::path::Path;
 
@@ -9,19 +9,21 @@ use baton_api::systemctl::quote_argument;
 
 const BASH: &str = "/bin/bash";
 
-/// Script that becomes the command. systemd gives both streams one connection to the journal, so a helper marks each line of the
-/// standard error with the priority of a warning. The helper is no child of the command, which might wait for all of them, and it outlives
-/// the unit's stop signal to pass on the last lines. A program is looked up where systemd looks.
+/// Wrapper script that execs the command. systemd gives both streams a single journal connection,
+/// so a helper process marks each stderr line with the warning priority. The helper is not a child
+/// of the command, which might wait for all its children. It ignores the unit's stop signal, so
+/// that it can forward the last lines. The executable is looked up in systemd's search path.
 const SCRIPT: &str = r#"exec 2> >({ trap '' TERM; while IFS= read -r line || [[ $line ]]; do printf '<4>%s\n' "$line"; done; } <&0 &); wait $!
 found=$(PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin; type -P -- "$0"); exec -a "$0" "${found:-$0}" "$@""#;
 
-/// Lines that are quoted from its start and from its end. Ruby and Java name the cause before a backtrace, and Python after it.
+/// Number of lines that are quoted from the start and from the end. Ruby and Java print the cause
+/// before a backtrace, and Python after it.
 const QUOTED_HEAD_AND_TAIL: (usize, usize) = (3, 5);
 
-/// Characters of a quoted line.
 const LINE_CHARS_MAX: usize = 200;
 
-/// Returns a value of `ExecStart` with its standard error marked. Without bash, the journal has both streams as one.
+/// Wraps an `ExecStart` value so that its stderr is marked. Without bash, it is returned unchanged,
+/// and the journal merges both streams.
 pub(crate) fn wrap_command(command: String) -> String {
     match command.strip_prefix("\":").filter(|_| Path::new(BASH).exists()) {
         Some(rest) => format!("\":{BASH}\" -pc {} \"{rest}", quote_argument(SCRIPT)),
@@ -38,7 +40,7 @@ pub async fn lines(unit: &str) -> Vec<String> {
     read.await.unwrap_or_default()
 }
 
-/// Returns the lines of `errors` that tell most, unless the `report` has them all.
+/// Returns the most informative lines of `errors`, or `None` if `report` already contains them all.
 pub(crate) fn excerpt(errors: &str, report: &str) -> Option<String> {
     let lines = excerpt::extract(errors.lines().map(str::to_owned), INPUT_LINES_MAX);
     let (start, end) = (QUOTED_HEAD_AND_TAIL.0, lines.len().saturating_sub(QUOTED_HEAD_AND_TAIL.1));

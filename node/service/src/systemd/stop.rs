@@ -1,7 +1,9 @@
-//! Lines of a unit file that stop a service: first its main process, then the remaining ones, and at last by force.
+//! Generates the unit lines that stop a service: first its main process, then the remaining
+//! processes, and finally by force.
 //!
-//! No `KillMode` of systemd does this. `control-group` signals all processes at once, which ends the jobs that a main process would
-//! wait for. `mixed` kills the remaining processes as soon as the main one has ended, which hits a server behind a wrapper script.
+//! No `KillMode` of systemd does this. `control-group` signals all processes at once, which aborts
+//! the jobs that a main process would wait for. `mixed` kills the remaining processes as soon as
+//! the main one has exited, which hits a server behind a wrapper script.
 
 use std::time::Duration;
 
@@ -9,15 +11,16 @@ use baton_spec::service::ProcessSpec;
 
 use baton_api::systemctl::quote_argument;
 
-/// Script that sends the signal `$0` to the main process, and waits for its end. systemd then signals the remaining processes. The
-/// script runs as the service's user, because the variables of the release reach it.
+/// Script that sends the signal `$0` to the main process, and waits for its end. systemd then
+/// signals the remaining processes. The script runs as the service's user, because the variables of
+/// the release reach it.
 const SCRIPT: &str = "exec 2>/dev/null; kill -$0 $MAINPID && kill -CONT $MAINPID; \
     while kill -0 $MAINPID; do /bin/sleep 0.05; done";
 
-/// Beginning of the lines for an old process, which stand at the end of a file. The id of that process's start follows.
+/// Header of the lines for an old process, which are at the end of a unit file. The invocation id
+/// of that process follows it.
 const OLD_PROCESS_HEADER: &str = "\n# Until it has ended, the process of the previous release keeps its own settings. Its start: ";
 
-/// Settings with which a unit stops its processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StopSettings {
     signal: i32,
@@ -25,14 +28,14 @@ pub struct StopSettings {
 }
 
 impl StopSettings {
-    /// Returns the settings of a release's process.
     pub fn from_run(run: &ProcessSpec) -> Self {
         // To systemd, a timeout of 0 means that there is none.
         let timeout_ms = run.stop_timeout.max(Duration::from_millis(1)).as_millis();
         Self { signal: run.signal(), timeout_ms }
     }
 
-    /// Returns the settings that apply in the text of a unit file; `None` for a container, which has its own.
+    /// Returns the effective settings in the text of a unit file; `None` for a container, which has
+    /// its own.
     fn from_unit_text(text: &str) -> Option<Self> {
         let last = |key| text.lines().rev().find_map(|line| line.strip_prefix(key));
         let signal = last("KillSignal=")?.parse().ok()?;
@@ -42,8 +45,9 @@ impl StopSettings {
         })
     }
 
-    /// Returns the lines for the section `[Service]`. A main process that outlasts the timeout is not killed at once, because it may
-    /// be a script that ignores the signal. All processes then get the signal, and the time once more.
+    /// Returns the lines for the `[Service]` section. A main process that exceeds the timeout is
+    /// not killed at once, because it may be a script that ignores the signal. Instead, all
+    /// processes get the signal, and the timeout starts again.
     pub fn lines(self) -> String {
         let Self { signal, timeout_ms } = self;
         format!(
@@ -53,14 +57,16 @@ impl StopSettings {
     }
 }
 
-/// Returns the time limit for the stop in the text of a container's unit. The container itself knows its signal and its timeout.
+/// Returns the stop timeout in the text of a container's unit. The container itself knows its
+/// signal and its own timeout.
 fn container_timeout(text: &str) -> Option<&str> {
     let mut lines = text.lines().rev();
     lines.find_map(|line| line.strip_prefix("TimeoutStopSec=").or(line.strip_prefix("TimeoutSec=")))
 }
 
-/// Returns the lines to append to the `next` text of a unit, so that the process of the start `invocation` is stopped as the
-/// `current` text says. systemd would use the next settings for it, even if it is stopping already.
+/// Returns the lines to append to the `next` text of a unit, so that the process of `invocation` is
+/// still stopped with the settings in the `current` text. Otherwise systemd would apply the new
+/// settings to it, even if it is already stopping.
 pub fn for_old_process(current: &str, invocation: &str, next: &str) -> String {
     let current = without_old_process(current, Some(invocation)).unwrap_or(current);
     let lines = match StopSettings::from_unit_text(current) {
@@ -80,8 +86,8 @@ pub fn has_old_process(text: &str) -> bool {
     text.contains(OLD_PROCESS_HEADER)
 }
 
-/// Returns the text of a unit without the lines for an old process; `None` if there are none, or if that process is the one of the
-/// unit's present start, `invocation`.
+/// Returns the text of a unit without the lines for an old process. Returns `None` if there are no
+/// such lines, or if they belong to the unit's current `invocation`.
 pub fn without_old_process<'a>(text: &'a str, invocation: Option<&str>) -> Option<&'a str> {
     let (own, old) = text.split_once(OLD_PROCESS_HEADER)?;
     (old.lines().next() != invocation).then_some(own)

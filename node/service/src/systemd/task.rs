@@ -1,7 +1,8 @@
-//! Unit that runs a task or a job of a release. It has the user, limits, settings and files of the group's service.
+//! Units that run a task or a job of a release, with the user, limits, settings and files of the
+//! group's service.
 //!
-//! systemd keeps the result of the unit until the next boot. So a daemon that was restarted finds out how the task has
-//! ended, and a unit that is gone was interrupted.
+//! systemd keeps the result of a unit until the next boot. So a restarted daemon can recover the
+//! outcome of a task, and a missing unit means that the task was interrupted.
 
 use std::io;
 use std::path::Path;
@@ -17,43 +18,35 @@ use crate::launch::TaskTrigger;
 use baton_files::access::FileAccess;
 use baton_host::store::write_atomically_with;
 
-/// Directory of unit files that a boot deletes.
+/// A boot clears this directory.
 const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
 
-/// Beginnings of the names of these units.
 const TASK_PREFIX: &str = "baton-task-";
 const JOB_PREFIX: &str = "baton-job-";
 
-/// Interval at which the state is read while a unit stops.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// State of a task's unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaskUnitState {
     /// The command runs, or is about to.
     Running,
     /// The command has ended with exit code 0.
     Succeeded,
-    /// The command has ended with another exit code, or one before it has failed, and the code is 0.
-    Failed {
-        /// Id of the start.
-        invocation: String,
-        /// Exit code.
-        code: i32,
-    },
-    /// The command was killed, or could not be started. The text is the unit's `Result`, such as `timeout`.
+    /// The command has exited with a non-zero code. `code` is 0 if a preceding command of the unit
+    /// has failed instead.
+    Failed { invocation: String, code: i32 },
+    /// The command was killed, or could not be started.
     Interrupted {
-        /// Id of the start.
         invocation: String,
-        /// Value of the unit's `Result`.
+        /// The unit's `Result`, such as `timeout`.
         result: String,
     },
     /// There was no start since the last boot.
     Unknown,
 }
 
-/// Returns the name of the unit. No two tasks share one. The runs of a job do, so that one journal has their output, unless the
-/// processes of earlier runs still hold units.
+/// Returns the unit name for a run. Each task gets its own unit. The runs of a job share one, so
+/// that their output is in one journal, unless leftovers of earlier runs still hold it.
 pub(crate) fn free_unit_name(group: &GroupName, trigger: &TaskTrigger, held: &[String]) -> String {
     let stem = match trigger {
         // A daemon of version 0.4 may have started the task.
@@ -73,17 +66,19 @@ pub(crate) fn free_unit_name(group: &GroupName, trigger: &TaskTrigger, held: &[S
         .unwrap_or_default()
 }
 
-/// Returns a value of `ExecStart` whose failure does not fail the unit, because systemd would then kill what the command has started.
+/// Marks an `ExecStart` value so that its failure does not fail the unit. Otherwise systemd would
+/// kill the processes that the command has started.
 pub(crate) fn ignore_failure(command: &str) -> String {
     command.replacen("\":", "\"-:", 1)
 }
 
-/// Returns the patterns of the units of a group's tasks and jobs. That of the jobs also matches a group whose name goes on after a dot.
+/// Returns the name patterns for the units of a group's tasks and jobs. The job pattern also
+/// matches groups such as `web.eu` for `web`.
 pub(crate) fn patterns(group: &GroupName) -> [String; 2] {
     [format!("{TASK_PREFIX}{group}:*"), format!("{JOB_PREFIX}{group}.*")]
 }
 
-/// Returns the group of such a unit, and words such as "job report".
+/// Returns the group of a task's or job's unit, and a label such as "job report".
 pub(crate) fn parse_unit_name(unit: &str) -> Option<(&str, String)> {
     let stem = unit.strip_suffix(".service")?;
     if let Some((group, rest)) = stem.strip_prefix(TASK_PREFIX).and_then(|it| it.split_once(':')) {
@@ -93,7 +88,6 @@ pub(crate) fn parse_unit_name(unit: &str) -> Option<(&str, String)> {
     Some((group, format!("job {name}")))
 }
 
-/// Returns whether a unit is that of a task.
 pub(crate) fn is_task(unit: &str) -> bool {
     unit.starts_with(TASK_PREFIX)
 }
@@ -104,14 +98,14 @@ pub(crate) fn is_job_of(unit: &str, group: &GroupName) -> bool {
     both.and_then(|both| both.rsplit_once('.')).is_some_and(|(of, _)| of == group.as_str())
 }
 
-/// Returns the text of the unit file. `settings` are lines of its section `[Service]`.
+/// `settings` are lines for the `[Service]` section.
 pub fn render(
     (trigger, title): (&TaskTrigger, &str),
     settings: &str,
     command: &str,
     timeout: Duration,
 ) -> String {
-    // The leader relies on this time when the server of a run is silent.
+    // The leader relies on this timeout when the server of a run is unreachable.
     let stop = match trigger {
         TaskTrigger::Task(..) => String::new(),
         TaskTrigger::Job(_) => format!("TimeoutStopSec={}\n", JOB_STOP_TIMEOUT.as_secs()),
@@ -134,9 +128,6 @@ pub fn render(
 }
 
 /// Writes the unit file, and returns whether it has changed.
-///
-/// # Errors
-/// The file cannot be written.
 pub fn write(name: &str, text: &str) -> io::Result<bool> {
     let text = &*baton_host::systemd_compat::adapt_unit(text)?;
     let path = Path::new(RUNTIME_UNIT_DIR).join(name);
@@ -150,12 +141,8 @@ pub fn write(name: &str, text: &str) -> io::Result<bool> {
 }
 
 impl Systemd {
-    /// Returns the state of a task's unit.
-    ///
-    /// # Errors
-    /// See [`SystemdError`].
     pub async fn task_state(&mut self, unit: &str) -> Result<TaskUnitState, SystemdError> {
-        // The order matters: a job that is over has set the state.
+        // Check the job first: once a job is done, it has already set the unit's state.
         if self.has_job(unit).await? {
             return Ok(TaskUnitState::Running);
         }
@@ -164,7 +151,7 @@ impl Systemd {
         let invocation: Vec<u8> = self.get(&path, UNIT, "InvocationID").await?;
         let invocation = invocation.iter().map(|byte| format!("{byte:02x}")).collect();
         Ok(match active.as_str() {
-            // The unit of a job stays active whatever its command has done.
+            // The unit of a job stays active even if its command has failed.
             "active" if unit.starts_with(JOB_PREFIX) => {
                 let how: i32 = self.get(&path, SERVICE, "ExecMainCode").await?;
                 match self.get(&path, SERVICE, "ExecMainStatus").await? {
@@ -189,7 +176,6 @@ impl Systemd {
         })
     }
 
-    /// Returns the number of a unit's processes.
     pub(crate) async fn process_count(&mut self, unit: &str) -> Result<usize, SystemdError> {
         match self
             .call::<_, Vec<(String, u32, String)>>(
@@ -206,10 +192,8 @@ impl Systemd {
         }
     }
 
-    /// Stops the units of tasks or jobs that `is_selected` chooses by name, and deletes their files. systemd would list a failed one for ever.
-    ///
-    /// # Errors
-    /// systemd does not answer, or a file cannot be deleted.
+    /// Stops the task and job units whose names `is_selected` selects, and deletes their files.
+    /// systemd would list a failed unit forever.
     pub async fn clear_runs(
         &mut self,
         is_selected: impl Fn(&str) -> bool,
@@ -228,7 +212,7 @@ impl Systemd {
         Ok(())
     }
 
-    /// Stops a unit, waits until none of its processes is left, and forgets how it has ended.
+    /// Stops a unit, waits until none of its processes is left, and resets its failed state.
     pub(crate) async fn clear(&mut self, unit: &str) -> Result<(), SystemdError> {
         match self.call(MANAGER_PATH, MANAGER, "StopUnit", &(unit, "replace")).await {
             Ok::<OwnedObjectPath, _>(_) => {}

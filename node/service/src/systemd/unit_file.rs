@@ -1,5 +1,5 @@
-//! Unit file for a service that has no unit of its own. With it, systemd starts the service at boot and after a crash,
-//! also without baton.
+//! Generates the unit file for a service that has no unit of its own. With this file, systemd
+//! starts the service at boot and after a crash, even without baton.
 
 use std::io;
 use std::os::unix::fs::symlink;
@@ -18,20 +18,20 @@ use baton_files::access::FileAccess;
 use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically_with;
 
-/// Target that systemd reaches at boot, and whose units it starts for this.
+/// Directory with links to the units that systemd starts at boot.
 const WANTED_BY: &str = "multi-user.target.wants";
 
-/// Release that a unit runs.
+/// Everything that a unit needs to run a release.
 pub struct UnitSpec<'a> {
-    /// Name and version of the release, for people.
+    /// Name and version of the release, for display.
     pub title: String,
     /// Directory of the release's files.
     pub tree: &'a Path,
     /// Lines that mount the paths of `writable`.
     pub writable: String,
-    /// Lines of the unit that the service had before its conversion.
+    /// Lines from the unit that the service had before its conversion.
     pub inherited: String,
-    /// Further place at which the release appears, with its paths of `persist` and `writable`.
+    /// Additional path at which the release is mounted, with its paths of `persist` and `writable`.
     pub former_directory: Option<&'a Path>,
     /// How the release is started and stopped.
     pub run: &'a ProcessSpec,
@@ -45,13 +45,11 @@ pub struct UnitSpec<'a> {
     pub variables: &'a Path,
 }
 
-/// Characters that give a program special rights if its name begins with them (systemd.service(5)).
+/// Prefixes of an `ExecStart` executable that have a special meaning, such as running as root
+/// (systemd.service(5)).
 const EXEC_PREFIXES: [char; 6] = ['@', '-', ':', '+', '!', '|'];
 
-/// Refuses a release that would get rights of root by this unit.
-///
-/// # Errors
-/// The reason, for people.
+/// Rejects a release that would gain root privileges through this unit.
 pub fn check_privileges(unit: &UnitConfig, run: &ProcessSpec) -> Result<(), String> {
     let program = run.command.first().map(String::as_str).unwrap_or_default();
     if program.starts_with(EXEC_PREFIXES) {
@@ -67,18 +65,19 @@ pub fn check_privileges(unit: &UnitConfig, run: &ProcessSpec) -> Result<(), Stri
     }
 }
 
-/// Returns a variable of the release that loads code into every program of its unit, also into one that runs as root.
+/// Returns a variable of the release that loads code into every process of its unit, including
+/// those that run as root.
 fn find_loader_variable(run: &ProcessSpec) -> Option<&String> {
     run.env.keys().find(|name| is_loader_variable(name))
 }
 
-/// Returns whether a variable of this name is such a one.
+/// Returns whether a variable makes the dynamic loader or glibc load code.
 pub(crate) fn is_loader_variable(name: &str) -> bool {
     name.starts_with("LD_") || name == "GCONV_PATH"
 }
 
-/// Returns the text of the unit file. The unit names the directory of one release, and so changes the files and the
-/// command in one step. `before` has further lines, which come before that command.
+/// The unit names the directory of one specific release, so the files and the command change in one
+/// step. `before` has extra lines that precede the command.
 pub fn render(unit: &UnitConfig, program: &UnitSpec<'_>, before: &str) -> String {
     let UnitSpec { title, tree, run, data_dir, .. } = program;
     let lines = format!(
@@ -90,7 +89,8 @@ pub fn render(unit: &UnitConfig, program: &UnitSpec<'_>, before: &str) -> String
     render_template(unit, title, data_dir, "", &lines)
 }
 
-/// Returns the text of a unit file around `lines` for its section `[Service]`. The unit starts after the units in `dependencies`.
+/// Returns a complete unit file with `lines` in its `[Service]` section. The unit starts after the
+/// units in `dependencies`.
 pub(crate) fn render_template(
     unit: &UnitConfig,
     title: &str,
@@ -159,7 +159,8 @@ pub fn settings(unit: &UnitConfig, program: &UnitSpec<'_>) -> String {
     )
 }
 
-/// Returns the lines that mount below `former` what `mounts` puts below `directory`. A link would be simpler, but systemd makes none.
+/// Repeats below `former` the `mounts` that are below `directory`. A symlink would be simpler, but
+/// systemd cannot create one.
 fn mirror_mounts(mounts: &str, directory: &Path, former: &Path) -> String {
     let again = |line: &str| {
         let (key, paths) = line.split_once('=')?;
@@ -171,8 +172,8 @@ fn mirror_mounts(mounts: &str, directory: &Path, former: &Path) -> String {
     mounts.lines().filter_map(again).collect()
 }
 
-/// Returns the value of `ExecStart`. A program that the release has is named by its path, and systemd finds all others.
-/// `:` keeps systemd from replacing variables.
+/// Returns the value of `ExecStart`. An executable of the release is named by its path, and systemd
+/// looks up all others. `:` keeps systemd from expanding variables.
 pub fn command(tree: &Path, directory: &Path, command: &[String]) -> String {
     let Some((program, arguments)) = command.split_first() else { return String::new() };
     let is_in_release = program.contains('/') || tree.join(program).is_file();
@@ -182,20 +183,16 @@ pub fn command(tree: &Path, directory: &Path, command: &[String]) -> String {
     args.collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the path of the unit file.
 pub fn path(unit: &UnitConfig) -> PathBuf {
     Path::new(UNIT_DIR).join(&unit.name)
 }
 
-/// Writes the unit file, and lets systemd start a new unit at boot. Returns whether anything has changed, so that systemd
-/// must read it.
-///
-/// # Errors
-/// The file cannot be written.
+/// Writes the unit file, and enables the unit if it is new. Returns whether systemd must reload.
 pub fn install(unit: &UnitConfig, text: &str) -> io::Result<bool> {
     let path = path(unit);
     if !path.exists() {
-        // Before the file, because an administrator may disable the unit later.
+        // Enable the unit only before its file is first written, because an admin may disable it
+        // later.
         let wants = Path::new(UNIT_DIR).join(WANTED_BY);
         FileAccess::Public.ensure_directory(&wants)?;
         match symlink(&path, wants.join(&unit.name)) {
@@ -206,10 +203,7 @@ pub fn install(unit: &UnitConfig, text: &str) -> io::Result<bool> {
     write(&unit.name, text)
 }
 
-/// Removes the unit file. A process of the unit runs on.
-///
-/// # Errors
-/// A file cannot be removed.
+/// Removes the unit file. A running process of the unit keeps running.
 pub fn remove(unit: &UnitConfig) -> io::Result<()> {
     remove_named(&unit.name)
 }
@@ -221,9 +215,6 @@ pub(crate) fn remove_named(name: &str) -> io::Result<()> {
 }
 
 /// Makes the drop-in files of the unit `first` apply to `second`, too.
-///
-/// # Errors
-/// The link between their directories cannot be made.
 pub fn share_drop_ins(first: &UnitConfig, second: &UnitConfig) -> io::Result<()> {
     let [first, second] =
         [first, second].map(|unit| Path::new(UNIT_DIR).join(format!("{}.d", unit.name)));

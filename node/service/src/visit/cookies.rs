@@ -1,16 +1,16 @@
-//! Cookies of one page view. A visit stays on one site and lasts for seconds, so their attributes do not matter.
+//! Cookie jar for one page view. A visit stays on one site and lasts for seconds, so cookie
+//! attributes are ignored.
 
 use std::collections::BTreeMap;
 
-/// Bytes of all cookies. nginx refuses a header of 8 KB by default.
+/// Limit on the size of all cookies. nginx rejects a header of 8 KB by default.
 const BYTES_MAX: usize = 6_000;
 
-/// Value of each cookie.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct CookieJar(BTreeMap<String, String>);
 
 impl CookieJar {
-    /// Takes a line `Set-Cookie`. An empty value removes the cookie.
+    /// Applies a `Set-Cookie` header. An empty value removes the cookie.
     pub(super) fn set(&mut self, line: &str) {
         let pair = line.split(';').next().unwrap_or_default();
         let Some((name, value)) = pair.split_once('=') else { return };

@@ -1,17 +1,18 @@
-//! Files that a page names, and that a browser fetches to show it.
+//! Finds the assets that a browser fetches to display an HTML page.
 
 use baton_rollout::agent::visit::ResourceKind;
 use html5gum::{DefaultEmitter, Token, Tokenizer};
 use url::Url;
 
-/// Returns the styles, scripts and images of the page at `address`, in their order. The text may be cut short.
+/// Returns the style sheets, scripts and images of the page at `address`, in document order. The
+/// page may be truncated.
 pub(super) fn assets(page: &[u8], address: &Url) -> impl Iterator<Item = (ResourceKind, Url)> {
     let mut emitter = DefaultEmitter::default();
     // Otherwise tags in the text of a script would count.
     emitter.naively_switch_states(true);
     let (mut base, mut templates) = (address.clone(), 0_u32);
     Tokenizer::new_with_emitter(page, emitter).flatten().filter_map(move |token| {
-        // A browser fetches nothing that a template names.
+        // A browser fetches nothing inside a `<template>`.
         match &token {
             Token::StartTag(tag) if tag.name.as_slice() == b"template" => templates += 1,
             Token::EndTag(tag) if tag.name.as_slice() == b"template" => {

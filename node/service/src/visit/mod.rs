@@ -1,5 +1,6 @@
-//! Requests of a visit: pages, and the files that they name. It connects to one address only, sends only `GET`, keeps its cookies, and
-//! follows no link. `protocol` judges the result.
+//! HTTP client for a visit, which fetches some pages and the assets that they reference, as a
+//! browser would. It connects to a single address, sends only `GET`, keeps cookies, and follows no
+//! links. `protocol` evaluates the result.
 
 mod cookies;
 mod html;
@@ -22,51 +23,49 @@ use crate::probe::http;
 use baton_host::user::ProcessUser;
 use cookies::CookieJar;
 
-/// Value of `User-Agent`.
 const USER_AGENT: &str = "baton-visit";
 
-/// Bytes of an answer that are read.
 const BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// Time for the rest of an answer that has begun. It may be a stream without an end.
+/// Timeout for a response body, which may be an endless stream.
 const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Redirects that are followed for one path.
 const REDIRECTS_MAX: usize = 10;
 
-/// Styles and scripts that a visit asks for, and images.
+/// Limits on the assets that one visit fetches.
 const STYLES_AND_SCRIPTS_MAX: usize = 32;
 const IMAGES_MAX: usize = 8;
 
-/// Files that are asked for at once.
 const CONCURRENT_FETCHES_MAX: usize = 4;
 
-/// Visitor of one site at one address.
+/// Visits one site at one address.
 #[derive(Clone)]
 pub struct VisitClient {
     /// Host and port to connect to.
     pub authority: String,
-    /// Way there, and headers. Only `host` and `x-forwarded-proto` are sent.
+    /// How to connect, and the headers. Of these, only `host` and `x-forwarded-proto` are sent.
     pub options: HttpProbeOptions,
-    /// Site whose balancer the visitor stands in for, if it asks an instance.
+    /// If the client connects directly to an instance: the site whose balancer it imitates.
     pub site: Option<BalancerSite>,
     /// User whose unix socket may be used.
     pub user: Option<ProcessUser>,
-    /// Time limit for an answer, with its redirects. The files get twice as much together, and later ones are left out.
+    /// Timeout for one path, including its redirects. All assets together get twice as long, and
+    /// those that are not done by then are left out.
     pub timeout: Duration,
 }
 
-/// End of the requests for one path.
+/// Result for one path, after following its redirects.
 pub struct FetchResult {
-    /// Result.
     pub resource: VisitedResource,
-    /// Address and beginning of a page of HTML.
+    /// Final URL and the start of the body, if this is an HTML page.
     html: Option<(Url, Vec<u8>)>,
     cookies: CookieJar,
 }
 
 impl VisitClient {
-    /// Asks for the pages one after the other, and then for their files. A page without an answer ends the visit.
+    /// Fetches the pages one after the other, and then their assets. A page that gets no response
+    /// ends the visit.
     pub async fn visit(&self, pages: &[String]) -> Vec<VisitedResource> {
         let mut fetched = Vec::<FetchResult>::new();
         for path in pages {
@@ -81,7 +80,7 @@ impl VisitClient {
         self.fetch_assets(fetched).await
     }
 
-    /// Asks for one path, as a new visitor.
+    /// Fetches one path, without any cookies.
     pub async fn open(&self, kind: ResourceKind, path: &str) -> FetchResult {
         let cookies = CookieJar::default();
         match self.public_url(path) {
@@ -103,7 +102,7 @@ impl VisitClient {
         }
     }
 
-    /// Asks for the files of pages, and returns both.
+    /// Fetches the assets of `pages`, and returns the results for both pages and assets.
     pub async fn fetch_assets(&self, pages: Vec<FetchResult>) -> Vec<VisitedResource> {
         let (mut resources, mut files) = (Vec::new(), Vec::<(ResourceKind, Url, CookieJar)>::new());
         for FetchResult { resource: stop, html, cookies } in pages {
@@ -136,7 +135,7 @@ impl VisitClient {
         resources
     }
 
-    /// Returns the address of a path, as users know it.
+    /// Returns the URL of a path as users see it.
     fn public_url(&self, path: &str) -> Result<Url, url::ParseError> {
         let header = |name: &str| self.options.headers.get(name).map(String::as_str);
         let is_https = self.options.has_tls || header("x-forwarded-proto") == Some("https");
@@ -144,7 +143,7 @@ impl VisitClient {
         Url::parse(&format!("{scheme}://{}{path}", header("host").unwrap_or(&self.authority)))
     }
 
-    /// Whether an address belongs to the site. A service that ignores `Host` names its own address.
+    /// A service that ignores `Host` generates URLs with its own address, so those count too.
     fn is_same_site(&self, url: &Url) -> bool {
         let is_of_site = self.public_url("/").is_ok_and(|site| {
             url.host() == site.host() && (url.port().is_none() || url.port() == site.port())
@@ -187,7 +186,8 @@ impl VisitClient {
             let Some(next) = next.filter(|it| self.is_same_site(it)) else {
                 let is_html =
                     header("content-type").is_some_and(|it| it.to_lowercase().contains("html"));
-                // A file is read too, because some services log an error if their client leaves early.
+                // The body of an asset is read too, because some services log an error if the
+                // client disconnects early.
                 let bytes = read_body_prefix(body).await;
                 let is_page = is_html && head.status.is_success();
                 if is_page
@@ -202,7 +202,8 @@ impl VisitClient {
             let is_loop =
                 requested.iter().any(|(path, sent)| path == target(&next) && *sent == cookies)
                     || requested.len() > REDIRECTS_MAX;
-            // Unless its headers are known, the balancer may tell of HTTPS by another one. The real site then decides.
+            // Unless its headers are known, the balancer may signal HTTPS with another header. The
+            // check of the real site then decides.
             let is_exact = self.site.as_ref().is_some_and(|site| {
                 site.is_https && site.headers.contains_key("x-forwarded-proto")
             });
@@ -255,7 +256,7 @@ impl VisitClient {
         let address = format!("{origin}{}", target(url));
         // A query may hold a secret.
         let sent = http::send(&address, &options, self.user.clone()).await;
-        // The advice after a semicolon is for a probe.
+        // The advice after a semicolon applies only to probes.
         sent.map_err(|reason| {
             reason
                 .to_string()

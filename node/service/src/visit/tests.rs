@@ -1,4 +1,4 @@
-//! Visits of a service that the test plays.
+//! Tests of visits, against a fake service.
 
 use std::sync::{Arc, Mutex};
 
@@ -7,10 +7,11 @@ use tokio::net::TcpListener;
 
 use super::*;
 
-/// Beginning of a page whose end is written again and again, until the client leaves.
+/// Start of a page that the fake service keeps extending until the client disconnects.
 const ENDLESS: &str = "200 OK\r\ncontent-type: text/html\r\n\r\n<p>";
 
-/// Visits `/` of a service that answers each path by `respond`. Returns the findings, and the requests that have arrived.
+/// Visits `/` of a service that responds to each path with `respond`. Returns the results, and the
+/// requests that the service has received.
 async fn visit(respond: fn(&str) -> String) -> (Vec<String>, Vec<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (authority, requests) = (listener.local_addr().unwrap().to_string(), Arc::default());

@@ -1,4 +1,5 @@
-//! Runs git. Commands that reach other hosts have a time limit: by itself, git waits for a silent server for ever.
+//! Runs git. Commands that contact other hosts have a timeout, because git by itself waits forever
+//! for an unresponsive server.
 
 use std::io::{self, Read as _, Seek as _};
 use std::path::Path;
@@ -10,19 +11,18 @@ use rustix::process::{Pid, Signal, kill_process};
 use baton_api::exit::CommandError;
 use baton_files::access;
 
-/// Time limit for a question to another host.
+/// Timeout for a query to a remote, such as `git ls-remote`.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time limit for each step that fetches files.
+/// Applies to each fetch step separately.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-/// Time after which a transfer over HTTP that stands still is given up.
+/// An HTTP transfer that makes no progress for this long is aborted.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Bytes of git's output that are read.
 const OUTPUT_BYTES_MAX: u64 = 64 * 1024;
 
-/// Variable in which git itself passes the options `-c` on.
+/// Environment variable through which git passes `-c` options to its subprocesses.
 const CONFIG_VARIABLE: &str = "GIT_CONFIG_PARAMETERS";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -36,7 +36,8 @@ pub(super) fn git(directory: &Path) -> Command {
     git
 }
 
-/// Gives git a setting that no other user of this server can read. git before 2.31 knows no `GIT_CONFIG_COUNT`.
+/// Sets a git option through the environment, where other users of this server cannot read it.
+/// `GIT_CONFIG_COUNT` is not used, because it requires git 2.31.
 pub(super) fn set_secret_config(git: &mut Command, key: &str, value: &str) {
     let setting = format!("{key}={value}").replace('\'', r"'\''");
     let earlier = git
@@ -46,7 +47,7 @@ pub(super) fn set_secret_config(git: &mut Command, key: &str, value: &str) {
     git.env(CONFIG_VARIABLE, all);
 }
 
-/// Runs git, which reports its progress and its errors itself. Returns whether it has succeeded.
+/// Runs git, which prints its own progress and errors. Returns whether it succeeded.
 pub(super) fn try_run(mut git: Command, arguments: &[&str]) -> Result<bool, CommandError> {
     let stalled = format!("http.lowSpeedTime={}", STALL_TIMEOUT.as_secs());
     git.args(["-c", "http.lowSpeedLimit=1", "-c", &stalled]).args(arguments).stdout(Stdio::null());
@@ -59,9 +60,10 @@ pub(super) fn run(git: Command, arguments: &[&str]) -> Result<(), CommandError> 
     try_run(git, arguments)?.then_some(()).ok_or_else(refusal)
 }
 
-/// Asks another host, and returns what git has printed.
+/// Runs a git command that queries a remote, and captures its output.
 pub(super) fn query_remote(mut git: Command, arguments: &[&str]) -> Result<Output, CommandError> {
-    // Not pipes: an ssh that keeps its connection for later would hold them open.
+    // Use files, not pipes: an ssh process that keeps its connection for reuse would hold pipes
+    // open.
     let mut query = || {
         let files = [access::unnamed_file()?, access::unnamed_file()?];
         git.args(arguments).stdout(files[0].try_clone()?).stderr(files[1].try_clone()?);
@@ -84,7 +86,8 @@ fn run_with_timeout(timeout: Duration, git: &mut Command) -> io::Result<ExitStat
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    // The helper that holds the connection would outlive git. A process group of its own would keep ssh from the terminal.
+    // Kill the descendants too, because the helper that holds the connection would outlive git. A
+    // separate process group is no option: it would cut ssh off from the terminal.
     for helper in
         descendants(child.id()).into_iter().filter_map(|it| Pid::from_raw(it.try_into().ok()?))
     {
@@ -95,7 +98,6 @@ fn run_with_timeout(timeout: Duration, git: &mut Command) -> io::Result<ExitStat
     Err(io::Error::other(format!("no answer within {} s", timeout.as_secs())))
 }
 
-/// Returns the processes below one.
 fn descendants(process: u32) -> Vec<u32> {
     let (mut others, mut found) = (parent_pids(), vec![process]);
     while let Some(at) = others.iter().position(|(_, parent)| found.contains(parent)) {
@@ -104,7 +106,8 @@ fn descendants(process: u32) -> Vec<u32> {
     found.split_off(1)
 }
 
-/// Returns each process with its parent. A server may lack `ps`, and only Linux has these files.
+/// Returns the ID of each process with that of its parent. Tries `/proc`, which only Linux has, and
+/// then `ps`, which a server may lack.
 fn parent_pids() -> Vec<(u32, u32)> {
     let lines = match std::fs::metadata("/proc/self").and_then(|_| std::fs::read_dir("/proc")) {
         Ok(processes) => {

@@ -1,4 +1,5 @@
-//! Questions to git about a directory of this machine.
+//! Queries git about a directory on this machine: its commit, and which files are tracked, ignored
+//! or missing.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -10,7 +11,7 @@ use baton_release::origin::Origin;
 use super::command::git;
 use super::without_credentials;
 
-/// Pointers about which git is asked, one by one. Any further ones count as files that are missing.
+/// Each pointer costs one run of git. Pointers beyond this limit count as missing files.
 const POINTER_QUERIES_MAX: usize = 100;
 
 /// Returns the commit that is checked out where `directory` is; `None` if it is in no repository.
@@ -36,8 +37,8 @@ pub(super) fn has_lfs() -> bool {
     query(Path::new("/"), &["lfs", "version"], None).is_some()
 }
 
-/// Splits pointers of Git LFS into those that stand for a missing file, and those that their repository keeps as plain text, such as
-/// the data of a test. Outside of a repository, all are of the first kind.
+/// Splits Git LFS pointers into those that stand for a missing file, and those that the repository
+/// stores as plain text, such as test data. Outside a repository, all count as missing.
 pub fn split_by_lfs(directory: &Path, pointers: Vec<PathBuf>) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let mut queries = 0;
     pointers.into_iter().partition(|path| {
@@ -59,7 +60,8 @@ pub fn is_ignored(directory: &Path, path: &str) -> bool {
     git.status().is_ok_and(|it| it.success())
 }
 
-/// Returns the files below `directory` that git tracks or would add, also those in submodules; `None` outside of a repository.
+/// Returns the files below `directory` that git tracks or would add, also those in submodules;
+/// `None` outside of a repository.
 pub fn files(directory: &Path) -> Option<Vec<PathBuf>> {
     let mut git = git(directory);
     git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
@@ -79,8 +81,9 @@ pub fn files(directory: &Path) -> Option<Vec<PathBuf>> {
     Some(paths.flat_map(with_inner).collect())
 }
 
-/// Returns the paths below `directory` that git tracks and that are not there: deleted files, those outside of a sparse checkout, and
-/// submodules that were never fetched. `git status` shows only the first kind.
+/// Returns the tracked paths below `directory` that are missing on disk: deleted files, files
+/// outside a sparse checkout, and submodules that were never fetched. `git status` shows only the
+/// deleted files.
 pub fn missing_paths(directory: &Path) -> Vec<PathBuf> {
     const SUBMODULE: &str = "160000 ";
     let listed = query(directory, &["ls-files", "-z", "--stage"], None).unwrap_or_default();
@@ -117,7 +120,8 @@ pub fn has_untracked(directory: &Path) -> bool {
     .is_some_and(|it| !it.is_empty())
 }
 
-/// Returns whether `directory` is in a repository about which git does not answer, such as that of another user.
+/// Returns whether `directory` is in a repository that git cannot or will not read, such as one
+/// that belongs to another user.
 pub fn is_unreadable_repository(directory: &Path) -> bool {
     directory.ancestors().any(|it| it.join(".git").exists())
         && query(directory, &["rev-parse"], None).is_none()
@@ -130,7 +134,8 @@ pub fn commit_with_prefix(directory: &Path, text: &str) -> Option<String> {
     Some(query(directory, &args, None)?.trim().to_owned()).filter(|id| id.starts_with(text))
 }
 
-/// Returns whether `directory` is in a repository with its whole history, in which `commit` does not lead to the one that is checked out.
+/// Returns whether `commit` is known not to be an ancestor of `HEAD`. Returns false outside a
+/// repository, and in a shallow clone.
 pub fn is_outside_history(directory: &Path, commit: &str) -> bool {
     commit.chars().all(|character| character.is_ascii_hexdigit())
         && query(directory, &["rev-parse", "--is-shallow-repository", "HEAD"], None)
@@ -138,7 +143,8 @@ pub fn is_outside_history(directory: &Path, commit: &str) -> bool {
         && query(directory, &["merge-base", "--is-ancestor", commit, "HEAD"], None).is_none()
 }
 
-/// Returns what git prints; `None` if it fails. A question about a file is asked beside that file, which may be in a submodule.
+/// Returns git's output; `None` if git fails. A query about a `file` runs in that file's directory,
+/// because the file may be in a submodule.
 fn query(directory: &Path, args: &[&str], file: Option<&Path>) -> Option<String> {
     let mut git = git(&directory.join(file.and_then(Path::parent).unwrap_or(Path::new(""))));
     git.args(args).stderr(Stdio::null());

@@ -1,6 +1,7 @@
-//! Git repositories as the source of releases.
+//! Parses repository addresses, and checks out a commit as the source of a release.
 //!
-//! * `command`: runs git; `local`: what git knows about a directory of this machine
+//! - `command` runs git with timeouts.
+//! - `local` queries git about a directory on this machine.
 
 mod command;
 mod local;
@@ -40,24 +41,22 @@ pub struct Repository {
 /// Reference to the latest commit of the default branch.
 const HEAD: &str = "HEAD";
 
-/// Address of github.com for git.
 const GITHUB_URL: &str = "https://github.com/";
 
-/// Options with which git uses Git LFS, even if nobody has run `git lfs install` for this user.
+/// Options that enable Git LFS, even if nobody has run `git lfs install` for this user.
 const LFS_FILTER: [&str; 4] =
     ["-c", "filter.lfs.process=git-lfs filter-process", "-c", "filter.lfs.required=true"];
 
-/// Parts of git's messages about a host that wants other credentials.
+/// Substrings of git's messages when a host rejects or demands credentials.
 const AUTH_FAILURE_MESSAGES: [&str; 2] = ["could not read Username", "Authentication failed"];
 
-/// Files of a commit.
+/// Metadata of a fetched commit.
 #[derive(Debug)]
 pub struct Checkout {
-    /// Where they come from.
     pub origin: Origin,
-    /// Name of the tag, or the first digits of the commit's id.
+    /// The tag's name, or else the abbreviated commit ID.
     pub version: Version,
-    /// Warning about files that nobody may mean to release.
+    /// Warning about files that are probably not meant to be released.
     pub warning: Option<String>,
 }
 
@@ -78,7 +77,8 @@ impl Repository {
         Some(Self { url, reference: reference.to_owned(), token: None })
     }
 
-    /// Returns a word of a command. If it names a repository, the user and the password are removed: either may be a token.
+    /// Removes the user and the password from a command-line argument that is a repository address.
+    /// Either may be a token.
     pub fn without_credentials(argument: &str) -> String {
         if argument.starts_with(GIT_PREFIX) {
             without_credentials(argument)
@@ -87,18 +87,16 @@ impl Repository {
         }
     }
 
-    /// Adds the token in a file, for a private repository on GitHub.
+    /// Attaches the token in `file`, for a private repository on GitHub.
     pub fn with_token(self, file: Option<&Path>) -> Result<Self, CommandError> {
         Ok(Self { token: file.map(GithubToken::from_file).transpose()?, ..self })
     }
 
-    /// Returns this repository with another branch, tag or commit.
     #[must_use]
     pub fn with_reference(&self, reference: &str) -> Self {
         Self { reference: reference.to_owned(), ..self.clone() }
     }
 
-    /// Returns the token for a private repository on GitHub.
     pub fn token(&self) -> Option<&GithubToken> {
         self.token.as_ref()
     }
@@ -118,13 +116,13 @@ impl Repository {
         self.user_info().is_some_and(|user| user.contains(':'))
     }
 
-    /// Returns the part of the address before the host, which can be a token.
+    /// Returns the user info before the `@` of the URL, which may be a token.
     fn user_info(&self) -> Option<&str> {
         let host = self.url.split_once("://")?.1.split('/').next()?;
         host.rsplit_once('@').map(|(user, _)| user)
     }
 
-    /// Returns the host, as https reaches it, and the path of the repository there.
+    /// Returns the host name to use for HTTPS, and the repository's path on that host.
     fn host_and_path(&self) -> Option<(&str, &str)> {
         if let Some(rest) = self.url.strip_prefix("https://") {
             return rest.split_once('/');
@@ -139,7 +137,7 @@ impl Repository {
         Some((if host == "ssh.github.com" { "github.com" } else { host }, path))
     }
 
-    /// Returns the owner and the name of a repository on this host, such as `github.com`.
+    /// Returns `OWNER/NAME` if the repository is on `host`, such as `github.com`.
     pub fn name_on(&self, host: &str) -> Option<&str> {
         let (_, path) =
             self.host_and_path().filter(|(url_host, _)| url_host.eq_ignore_ascii_case(host))?;
@@ -167,7 +165,7 @@ impl Repository {
         commit.map(str::to_owned).ok_or_else(reason)
     }
 
-    /// Returns the cause of a failure, for which git has printed `stderr`.
+    /// Turns git's error output into a cause for the user.
     fn explain_failure(&self, stderr: &str) -> String {
         let is_login_refused = AUTH_FAILURE_MESSAGES.iter().any(|message| stderr.contains(message));
         match (&self.token, self.user_info()) {
@@ -176,21 +174,24 @@ impl Repository {
             (None, None) if is_login_refused && self.url.starts_with(GITHUB_URL) => {
                 "it is private, or does not exist. For a private repository, add --github-token-file".to_owned()
             }
-            // git repeats the address, and `baton doctor` shows this error on every server.
+            // Remove the credentials: git repeats the address, and `baton doctor` shows this error
+            // on every server.
             (_, Some(user)) => stderr.replace(&format!("{user}@"), ""),
             (_, None) => stderr.to_owned(),
         }
     }
 
-    /// Returns git, which knows this repository as `origin`, and sends the token to it. The address may contain a password, so it is
-    /// neither written to the disk, nor an argument.
+    /// Returns a git command that has this repository as the remote `origin`, and sends the token
+    /// to it. The address may contain a password, so it is neither written to disk nor passed as an
+    /// argument.
     fn git(&self, directory: &Path) -> Result<Command, CommandError> {
         let mut git = self.git_with_token_for(&self.url, directory)?;
         set_secret_config(&mut git, "remote.origin.url", &self.url);
         Ok(git)
     }
 
-    /// Returns git, which sends the token to all repositories of this host: submodules may be private, too.
+    /// Returns a git command that sends the token to every repository on this host, because
+    /// submodules may be private too.
     fn git_for_submodules(&self, directory: &Path) -> Result<Command, CommandError> {
         let host = self.host_and_path().map(|(host, _)| format!("https://{host}/"));
         self.git_with_token_for(host.as_ref().unwrap_or(&self.url), directory)
@@ -207,8 +208,8 @@ impl Repository {
         Ok(git)
     }
 
-    /// Writes the files of the commit, without its history, into an empty directory. git finds the credentials for a private
-    /// repository as usual, for example an ssh key of this user.
+    /// Writes the files of the commit, without its history, into an empty directory. git finds the
+    /// credentials for a private repository as usual, for example an ssh key of this user.
     pub fn check_out(
         &self,
         context: &ClientContext,
@@ -231,12 +232,13 @@ impl Repository {
         let check_out = ["checkout", "--quiet", "--detach", "FETCH_HEAD"];
         run(directory, &[lfs, &check_out].concat())?;
         if directory.join(".gitmodules").exists() {
-            // Submodules inherit `-c`, and Git LFS would ask this remote for their files. So only the first step gets it.
+            // Submodules inherit `-c`, and Git LFS would ask this remote for their files. So only
+            // the first step gets it.
             run(directory, &["submodule", "--quiet", "init"])?;
             let update = ["submodule", "update", "--init", "--recursive", "--depth=1"];
             let update = [lfs, &update].concat();
             match command::run(self.git_for_submodules(directory)?, &update) {
-                // The token hides the other credentials of this user, such as those in `.netrc`.
+                // The token overrides this user's other credentials, such as those in `.netrc`.
                 Err(failed) if self.token.is_some() && failed.exit == Exit::Refused => {
                     context.print_progress(|| {
                         "fetching the submodules again, without the token".to_owned()
@@ -255,7 +257,8 @@ impl Repository {
                 contents::summarize_paths(&missing)
             )));
         }
-        // With Git LFS, the repository has left these out on purpose, for example by `lfs.fetchexclude`.
+        // If Git LFS is installed, any remaining pointers are intentional, for example through
+        // `lfs.fetchexclude`.
         let warning = contents::pointer_warning(&pointers);
         let fetched = std::fs::read_to_string(directory.join(".git/FETCH_HEAD"));
         let is_tag = fetched.is_ok_and(|text| text.contains(&format!("\ttag '{reference}' of ")));
@@ -267,8 +270,9 @@ impl Repository {
     }
 }
 
-/// Returns the version of a commit: its tag if it has one, and else the first digits of its id. A tag such as `shop/v1` becomes
-/// `shop-v1`, because a version has only letters, digits, dots, underscores and dashes.
+/// Returns the version of a commit: its tag if it has one, and else the first digits of its id. A
+/// tag such as `shop/v1` becomes `shop-v1`, because a version has only letters, digits, dots,
+/// underscores and dashes.
 pub fn version_of(tag: Option<&str>, origin: &Origin) -> Result<Version, CommandError> {
     let is_other = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_' | '-');
     let tag = tag.and_then(|tag| tag.replace(is_other, "-").parse().ok());
@@ -289,7 +293,7 @@ pub(super) fn without_credentials(url: &str) -> String {
     format!("{scheme}://{host}/{path}")
 }
 
-/// Removes the data of git, which belongs to no release. Submodules have a file of the same name.
+/// Removes every `.git`, which belongs in no release. In a submodule, `.git` is a file.
 fn remove_git_dirs(directory: &Path) -> std::io::Result<()> {
     let mut directories: Vec<PathBuf> = vec![directory.to_owned()];
     while let Some(directory) = directories.pop() {

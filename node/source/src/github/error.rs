@@ -1,4 +1,4 @@
-//! Reasons why GitHub's API does not do what it is asked.
+//! Errors of GitHub's API, and which of them are worth a retry.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,33 +12,32 @@ use baton_api::http_client::retry_after;
 use baton_api::view::format_local_time;
 use baton_api::wall_clock::unix_time;
 
-/// Pause that GitHub asks for after a rate limit whose end it does not name.
+/// Delay that GitHub asks for when it does not say when a rate limit ends.
 const DEFAULT_RATE_LIMIT_DELAY: Duration = Duration::from_secs(60);
 
-/// Bytes of GitHub's own reason that are shown.
+/// GitHub's own error message is shortened to this length.
 const REASON_BYTES_MAX: usize = 200;
 
-/// Reason why a request to GitHub has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GithubError {
-    /// GitHub does not have this, or hides it.
+    /// The resource does not exist, or GitHub hides it from this client.
     NotFound,
-    /// GitHub does not know the token, or its file holds none. The text says what to do.
+    /// GitHub rejects the token, or the token file holds none. The message says what to do.
     InvalidToken(String),
-    /// The token lacks a right.
+    /// The token lacks a permission.
     Forbidden,
-    /// GitHub answers no more requests before this time, in seconds since 1970.
+    /// GitHub accepts no requests until this time, in Unix seconds.
     RateLimited(u64),
-    /// The answer cannot be written to the disk.
+    /// The response cannot be written to disk.
     WriteFailed(String),
-    /// GitHub answers with another status of failure, and this reason.
+    /// Any other error status, with GitHub's message.
     Status(u16, String),
     /// Anything else, such as a lost connection.
     Failed(String),
 }
 
 impl GithubError {
-    /// Returns the time after which the same request may succeed; `None` if waiting does not help.
+    /// Returns how long to wait before a retry; `None` if a retry cannot help.
     pub fn retry_delay(&self) -> Option<Duration> {
         match self {
             Self::Failed(_) | Self::Status(408 | 500.., _) => Some(Duration::ZERO),
@@ -49,10 +48,9 @@ impl GithubError {
         }
     }
 
-    /// Returns the reason that an answer gives.
     pub(super) fn from_response(status: u16, headers: &HeaderMap, body: &str) -> Self {
         let message = error_message(body);
-        // Only the text tells a secondary rate limit from a missing right.
+        // Only the message distinguishes a secondary rate limit from a missing permission.
         let is_limit = status == 429 || message.contains("rate limit");
         match (status, rate_limit_end(headers)) {
             (404, _) => Self::NotFound,
@@ -66,7 +64,7 @@ impl GithubError {
     }
 }
 
-/// Returns the reason in the body of an answer, in one line.
+/// Extracts GitHub's error message from a response body, as one line.
 fn error_message(body: &str) -> String {
     let body: Value = serde_json::from_str(body).unwrap_or_default();
     let parts = ["/message", "/errors/0/message", "/errors/0"].map(|at| body.pointer(at)?.as_str());
@@ -74,7 +72,7 @@ fn error_message(body: &str) -> String {
     text::shorten(&message.replace(char::is_control, " "), REASON_BYTES_MAX)
 }
 
-/// Returns the time from which GitHub answers again, if its headers name one.
+/// Returns when the rate limit ends, in Unix seconds, if the headers say so.
 fn rate_limit_end(headers: &HeaderMap) -> Option<u64> {
     let number =
         |header: &str| -> Option<u64> { headers.get(header)?.to_str().ok()?.trim().parse().ok() };
@@ -82,7 +80,7 @@ fn rate_limit_end(headers: &HeaderMap) -> Option<u64> {
     retry_after(headers).map(unix_time_after).max(reset)
 }
 
-/// Returns the first whole second after a pause that begins now.
+/// Returns the first whole Unix second after a pause that starts now.
 fn unix_time_after(pause: Duration) -> u64 {
     unix_time().saturating_add(pause).as_secs().saturating_add(1)
 }

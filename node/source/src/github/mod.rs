@@ -1,4 +1,4 @@
-//! Client for GitHub's API.
+//! Blocking client for GitHub's REST API, scoped to one repository.
 
 mod error;
 pub mod release;
@@ -19,28 +19,27 @@ use request::Request;
 pub use error::GithubError;
 pub use token::GithubToken;
 
-/// Address of the API for github.com.
 pub const DEFAULT_API_URL: &str = "https://api.github.com";
 
-/// Media type of the API's answers.
 const JSON_MEDIA_TYPE: &str = "application/vnd.github+json";
 
-/// Media type with which GitHub sends a file instead of its description.
+/// Makes GitHub send a file's content instead of its metadata.
 const FILE_MEDIA_TYPE: &str = "application/octet-stream";
 
-/// Repository on GitHub, as its API knows it.
+/// API client for one repository.
 #[derive(Clone)]
 pub struct GithubClient {
     api: String,
     /// Owner and name of the repository.
     name: String,
     token: Option<GithubToken>,
-    /// Time before which GitHub wants no requests, in seconds since 1970. All copies of this client obey it.
+    /// End of the current rate limit, in Unix seconds. Shared by all clones of this client.
     limited_until: Arc<AtomicU64>,
 }
 
 impl GithubClient {
-    /// Returns the client for a repository, with its token. The API must belong to the host of the repository.
+    /// Creates a client that uses the repository's token. Fails unless `api` belongs to the
+    /// repository's host, so that the token goes nowhere else.
     pub fn new(repository: &Repository, api: &str) -> Result<Self, CommandError> {
         let api = api.trim_end_matches('/');
         let host = host_of(api);
@@ -55,12 +54,12 @@ impl GithubClient {
         Ok(Self { api, name, token, limited_until: Arc::default() })
     }
 
-    /// Returns whether GitHub knows who asks. It answers few requests of others.
+    /// GitHub allows only a few requests without a token.
     pub fn has_token(&self) -> bool {
         self.token.is_some()
     }
 
-    /// Asks for a description of something in the repository.
+    /// Fetches JSON from `path`, which is relative to the repository's API URL.
     fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, GithubError> {
         let response = self.request(path, JSON_MEDIA_TYPE).get()?;
         serde_json::from_str(&response).map_err(|error| {
@@ -68,12 +67,12 @@ impl GithubClient {
         })
     }
 
-    /// Sends a description, and returns the answer.
+    /// Posts JSON, and returns the response body.
     pub fn post(&self, path: &str, body: &Value) -> Result<String, GithubError> {
         self.request(path, JSON_MEDIA_TYPE).post(body)
     }
 
-    /// Writes a file of the repository to the disk, and calls `progress` with the number of bytes that are there.
+    /// Downloads a file, and calls `progress` with the number of bytes written so far.
     fn download(
         &self,
         path: &str,
@@ -97,10 +96,10 @@ impl GithubClient {
     }
 }
 
-/// Returns the host of the repositories to which an API belongs.
+/// Returns the git host that belongs to an API URL.
 fn host_of(api: &str) -> &str {
     let host = api.split("://").nth(1).and_then(|rest| rest.split('/').next()).unwrap_or(api);
-    // Only GitHub's own services have the API on a host of its own.
+    // Only github.com and GHE.com serve the API from a separate `api.` host.
     let is_githubs = |domain: &&str| *domain == "github.com" || domain.ends_with(".ghe.com");
     host.strip_prefix("api.").filter(is_githubs).unwrap_or(host)
 }

@@ -1,4 +1,4 @@
-//! Releases on GitHub, and the files that are attached to them.
+//! Looks up GitHub releases and their assets, the files attached to them.
 
 use std::path::Path;
 
@@ -9,13 +9,12 @@ use serde::Deserialize;
 use super::{GithubClient, GithubError};
 use baton_api::exit::CommandError;
 
-/// Characters of a tag that have another meaning in an address.
+/// Characters to percent-encode when a tag is part of a URL.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_').remove(b'~');
 
-/// State of an asset that is complete.
+/// State of an asset whose upload is complete.
 const UPLOADED: &str = "uploaded";
 
-/// Release of a repository on GitHub.
 #[derive(Clone, Debug, Deserialize)]
 pub struct GithubRelease {
     /// Tag from which the release was made.
@@ -28,7 +27,6 @@ pub struct GithubRelease {
 #[derive(Clone, Debug, Deserialize)]
 pub struct Asset {
     id: u64,
-    /// Name of the file.
     pub name: String,
     /// Size of the file, in bytes.
     pub size: u64,
@@ -54,7 +52,8 @@ struct Author {
 }
 
 impl GithubClient {
-    /// Returns the release of a tag. Without a tag, returns the latest release that is neither a draft nor a pre-release.
+    /// Returns the release of a tag. Without a tag, returns the latest release that is neither a
+    /// draft nor a pre-release.
     pub fn release(&self, tag: Option<&str>) -> Result<GithubRelease, CommandError> {
         let found = match tag {
             Some(tag) => self.get(&format!("releases/tags/{}", escaped(tag))),
@@ -66,7 +65,7 @@ impl GithubClient {
         })
     }
 
-    /// Describes which releases there are instead of the missing one.
+    /// Builds the error for a missing release, which lists the releases that do exist.
     fn missing_release_error(&self, tag: Option<&str>) -> CommandError {
         let name = &self.name;
         let requested = match tag {
@@ -93,14 +92,14 @@ impl GithubClient {
 
     /// Returns the commit of a tag.
     pub fn commit_of(&self, tag: &str, repository: String) -> Result<Origin, GithubError> {
-        // The answer also lists the changed files, and one of them is the least.
+        // The response also lists the changed files. One per page is the minimum.
         let path = format!("commits/{}?per_page=1", escaped(&format!("tags/{tag}")));
         let Commit { sha, commit } = self.get(&path)?;
         let (repository, author) = (Some(repository), commit.author.name);
         Ok(Origin { repository, commit: sha, author, is_modified: false })
     }
 
-    /// Writes an asset to a file, and calls `progress` with the number of bytes that are there.
+    /// Downloads an asset, and calls `progress` with the number of bytes written so far.
     pub fn download_asset(
         &self,
         asset: &Asset,
@@ -116,12 +115,12 @@ fn escaped(text: &str) -> String {
 }
 
 impl GithubRelease {
-    /// Returns whether an asset with this name is there and complete.
+    /// Returns whether a fully uploaded asset matches `pattern`.
     pub fn has_asset(&self, pattern: &str) -> bool {
         self.matching(pattern).next().is_some()
     }
 
-    /// Returns the only asset with this name. In the name, `*` stands for any characters.
+    /// Returns the one asset that matches `pattern`, in which `*` stands for any characters.
     pub fn asset(&self, pattern: &str) -> Result<&Asset, CommandError> {
         let found: Vec<_> = self.matching(pattern).collect();
         let tag = &self.tag;
@@ -141,7 +140,7 @@ impl GithubRelease {
         Err(CommandError::refused(reason))
     }
 
-    /// Returns the complete assets with this name.
+    /// Skips assets whose upload is incomplete.
     fn matching(&self, pattern: &str) -> impl Iterator<Item = &Asset> {
         self.assets
             .iter()

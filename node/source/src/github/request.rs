@@ -1,4 +1,5 @@
-//! Requests to GitHub. Each one blocks its thread, as git and the programs that unpack archives do.
+//! Sends HTTP requests to GitHub, with retries, redirects and rate limits. Each request blocks its
+//! thread, as running git or unpacking an archive does.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -14,45 +15,45 @@ use baton_api::http_client::{self, describe_error};
 use baton_api::wall_clock::unix_time;
 use baton_files::access::FileAccess;
 
-/// Number of repetitions of a request for which somebody waits.
+/// Retries of a request that a user is waiting for.
 const RETRIES: u32 = 1;
 
-/// Number of repetitions of a report, for which nobody waits. The pauses double from one second, so this takes about a minute.
+/// Retries of a status report, which nobody is waiting for. The delay doubles from one second, so
+/// they take about a minute in total.
 const REPORT_RETRIES: u32 = 6;
 
-/// Time after the first attempt from which no further one begins.
+/// No retry starts later than this after the first attempt.
 const RETRY_WINDOW: Duration = Duration::from_secs(100);
 
-/// Time for a request and its answer. Downloads may take longer.
+/// Covers a request and its whole response. Does not apply to downloads.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(100);
 
-/// Time after which a download without progress is given up.
+/// A download that makes no progress for this long is aborted.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Redirects that are followed. The token goes only to the host of the first address.
+/// Across redirects, the token is sent only to the host of the first URL.
 const REDIRECTS_MAX: usize = 10;
 
-/// Request to GitHub.
 pub(super) struct Request<'a> {
     pub(super) url: String,
     pub(super) token: Option<&'a GithubToken>,
     pub(super) accept: &'a str,
-    /// Time before which GitHub wants no requests, in seconds since 1970. It may ban a client that goes on.
+    /// End of the current rate limit, in Unix seconds. GitHub may ban a client that keeps sending
+    /// before then.
     pub(super) limited_until: &'a AtomicU64,
 }
 
 impl Request<'_> {
-    /// Returns the answer.
     pub(super) fn get(&self) -> Result<String, GithubError> {
         with_retries(RETRIES, async || self.text(None).await)
     }
 
-    /// Sends data, and returns the answer.
     pub(super) fn post(&self, body: &Value) -> Result<String, GithubError> {
         with_retries(REPORT_RETRIES, async || self.text(Some(body)).await)
     }
 
-    /// Writes the answer to a file, and calls `progress` with the size of the file.
+    /// Writes the response body to a file, and calls `progress` with the number of bytes written so
+    /// far.
     pub(super) fn download(
         &self,
         to: &Path,
@@ -95,7 +96,8 @@ impl Request<'_> {
         let first =
             Url::parse(&self.url).map_err(|error| GithubError::Failed(error.to_string()))?;
         let mut url = first.clone();
-        // reqwest's own redirects would hand the token to a second host that redirects to itself.
+        // Follow redirects manually: reqwest would send the token to a second host that redirects
+        // to itself.
         for _ in 0..=REDIRECTS_MAX {
             let mut request = match body {
                 Some(body) => client
@@ -110,8 +112,9 @@ impl Request<'_> {
             let response = request.header(ACCEPT, self.accept).send().await.map_err(failed)?;
             let next =
                 response.headers().get(LOCATION).and_then(|it| url.join(it.to_str().ok()?).ok());
-            // GitHub redirects each request for a repository that was renamed, and wants the same request again. A POST that became
-            // a GET would succeed, and report nothing.
+            // GitHub redirects every request for a renamed repository, and expects the same request
+            // at the new URL. A POST that turned into a GET would succeed without reporting
+            // anything.
             let is_repeatable = |next: &Url| {
                 body.is_none()
                     || (next.origin() == first.origin()
@@ -126,7 +129,7 @@ impl Request<'_> {
         Err(GithubError::Failed(format!("more than {REDIRECTS_MAX} redirects")))
     }
 
-    /// Returns the reason that an answer gives, and remembers a rate limit.
+    /// Also records a rate limit, so that later requests respect it.
     async fn error_from_response(&self, response: Response) -> GithubError {
         let (status, headers) = (response.status(), response.headers().clone());
         if let Some(token) = self.token.filter(|_| status == StatusCode::UNAUTHORIZED) {
@@ -141,8 +144,8 @@ impl Request<'_> {
     }
 }
 
-/// Makes an attempt, and repeats it after a failure that may pass. This has a thread of its own, because the caller's may belong to a
-/// runtime.
+/// Runs `attempt`, and retries it after a transient error. Uses a separate thread, because the
+/// caller's thread may belong to an async runtime.
 fn with_retries<T: Send>(
     retries: u32,
     mut attempt: impl AsyncFnMut() -> Result<T, GithubError> + Send,

@@ -1,15 +1,16 @@
-//! Token for GitHub. It is read from its file for each request, so that a renewed one needs no restart.
+//! GitHub access token. Its file is read for each request, so a renewed token takes effect without
+//! a restart.
 
 use std::path::{Path, PathBuf};
 
 use baton_api::exit::CommandError;
 
-/// File with a token.
+/// Holds the path of the token file, not the token itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GithubToken(PathBuf);
 
 impl GithubToken {
-    /// Checks that a file holds a token.
+    /// Fails unless the file holds a token.
     pub fn from_file(path: &Path) -> Result<Self, CommandError> {
         let token = Self(path.to_owned());
         token.read().map(|_| token)
@@ -28,7 +29,7 @@ impl GithubToken {
         is_token.then(|| token.to_owned()).ok_or_else(|| refused("the file must hold only a token"))
     }
 
-    /// Says that GitHub refuses the token, and what to do.
+    /// Returns the message for when GitHub rejects the token.
     pub fn rejection_message(&self) -> String {
         format!(
             "GitHub does not know the token, or it has expired; write a new one to {}",

@@ -1,4 +1,5 @@
-//! Apache's answer to a request for a file, by the `.htaccess` files above it.
+//! Simulates how Apache handles a request for a file, given the `.htaccess` files in the
+//! directories above it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,22 +9,22 @@ use super::parser::{Action, Condition, Htaccess, HtaccessLine, Rewrite};
 /// `.htaccess` files of a project, by their directories.
 pub(super) struct ApacheSite<'a> {
     pub files: BTreeMap<&'a Path, Htaccess>,
-    /// Directory that is served.
+    /// Document root.
     pub root: &'a Path,
 }
 
-/// Line of the `.htaccess` in this directory.
+/// A line, with the directory of its `.htaccess` file.
 pub(super) type Rule<'a> = (&'a Path, &'a HtaccessLine);
 
 impl ApacheSite<'_> {
-    /// Returns the rule that keeps the file at `path` from every anonymous client.
+    /// Returns the rule that blocks the file at `path` for every anonymous client.
     pub fn blocking_rule(&self, path: &Path) -> Option<Rule<'_>> {
         let above =
             path.ancestors().skip(1).filter_map(|directory| self.files.get_key_value(directory));
         let innermost_first = Vec::from_iter(above.map(|(directory, file)| (*directory, file)));
         let name = path.file_name()?.to_string_lossy();
         let url = format!("/{}", path.strip_prefix(self.root).unwrap_or(path).display());
-        // Apache applies the sections after all directories, and the last verdict holds.
+        // Apache applies `<Files>` sections after all directory rules, and the last decision wins.
         let section_decision = innermost_first.iter().find_map(|(directory, file)| {
             let sections = file.sections.iter().rev();
             let mut matching = sections.filter(|section| {
@@ -34,7 +35,7 @@ impl ApacheSite<'_> {
             })
         });
         let directory_decision = || {
-            // A project may close its top because its root lies further down.
+            // A project may deny its top directory because the document root is further down.
             let mut served =
                 innermost_first.iter().filter(|(directory, _)| !self.is_above_root(directory));
             served.find_map(|(directory, file)| {
@@ -78,7 +79,7 @@ impl ApacheSite<'_> {
         self.root.starts_with(directory) && self.root != directory
     }
 
-    /// Returns the path in the project to which a rule in `directory` leads.
+    /// Resolves the `target` of a rule in `directory` to a path in the project.
     pub fn resolve(&self, directory: &Path, target: &str) -> PathBuf {
         match target.strip_prefix('/') {
             Some(absolute) => self.root.join(absolute),
@@ -88,7 +89,8 @@ impl ApacheSite<'_> {
 }
 
 impl Rewrite {
-    /// Returns whether the rule applies to an existing file; `None` if that depends on more than its path.
+    /// Returns whether the rule applies to an existing file; `None` if that depends on more than
+    /// its path.
     fn applies(&self, relative_path: &str, url: &str) -> Option<bool> {
         if !self.pattern.matches(relative_path)? {
             return Some(false);
@@ -107,7 +109,7 @@ impl Rewrite {
         }))
     }
 
-    /// Returns whether baton can tell the requests to which the rule applies.
+    /// Returns whether the path alone determines if the rule applies.
     pub fn is_decidable(&self) -> bool {
         self.conditions.iter().flatten().all(|condition| match condition {
             Condition::Fixed(_) => true,
@@ -116,7 +118,6 @@ impl Rewrite {
         })
     }
 
-    /// Returns whether the rule applies to no existing file.
     pub fn skips_existing_files(&self) -> bool {
         self.conditions.iter().any(|alternatives| {
             alternatives.iter().all(|condition| matches!(condition, Condition::Fixed(false)))

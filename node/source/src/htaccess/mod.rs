@@ -1,7 +1,10 @@
-//! Paths that a project closes for Apache. nginx reads no `.htaccess`, so `baton new` proposes them for `closed`.
+//! Finds the paths that a project's `.htaccess` files block. nginx ignores these files, so
+//! `baton new` proposes the paths for `closed`, the list in `baton.toml` of paths that are never
+//! served.
 //!
-//! The rules are not translated. Each file of the project is put to them as a request, and so are made-up names in each directory,
-//! which stand for the files that the application writes later.
+//! The rules are not translated. Instead, a request for each file of the project is simulated
+//! against them. Made-up names in each directory are tried too, and stand for the files that the
+//! application writes later.
 
 mod evaluation;
 mod parser;
@@ -19,17 +22,18 @@ use evaluation::{ApacheSite, Rule};
 pub use parser::HtaccessLine;
 use parser::{Action, Htaccess, Rewrite};
 
-/// Bytes of a `.htaccess` that are read, and the number of such files.
+/// Limits on the size of each `.htaccess` file, and on their number.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 const FILES_MAX: usize = 500;
 
-/// Words of the patterns that are tried as names of directories and as extensions.
+/// Limit on the words that are taken from rule patterns, and tried as directory names and
+/// extensions.
 const WORDS_MAX: usize = 200;
 
 /// Extensions of the made-up names. A directory for uploads often denies all but some of these.
 const EXTENSIONS: [&str; 6] = ["dat", "jpg", "png", "pdf", "css", "js"];
 
-/// Effect of a project's `.htaccess` files, as far as `closed` can have it.
+/// What `closed` can and cannot reproduce of a project's `.htaccess` files.
 #[derive(Debug, Default)]
 pub struct HtaccessReview {
     /// Entries for `closed`.
@@ -41,22 +45,20 @@ pub struct HtaccessReview {
 /// Rule that nginx will not follow.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UncoveredRule {
-    /// Reason why `closed` does not replace the rule.
     pub reason: UncoveredReason,
     /// Path of the `.htaccess`.
     pub file: PathBuf,
-    /// Line with the rule.
     pub line: HtaccessLine,
 }
 
-/// Reason why `closed` does not replace a rule, the worst first.
+/// Why `closed` does not replace a rule. The most serious reason comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UncoveredReason {
     /// The rule closes the whole site.
     WholeSite,
     /// The rule serves a subdirectory in place of the root.
     OtherRoot,
-    /// The pattern has a form that only PCRE knows, or the file cannot be read.
+    /// The pattern uses syntax that only PCRE supports, or the file cannot be read.
     Unreadable,
     /// The rule depends on the client or the request.
     Conditional,
@@ -64,13 +66,14 @@ pub enum UncoveredReason {
     FutureFiles,
     /// The rule lets some clients in, and `closed` lets in none.
     Restriction,
-    /// The rule lets a script answer for files, and `closed` refuses these requests.
+    /// The rule routes requests for files to a script, whereas `closed` rejects them.
     Script,
     /// The rule protects no file: a redirect, a route or a header.
     NoProtection,
 }
 
-/// Reviews the `.htaccess` files among `files`. All paths begin at `directory`, whose subdirectory `root` is served. Blocks.
+/// Reviews the `.htaccess` files among `files`. All paths are relative to `directory`, and `root`
+/// is the document root. Blocks.
 pub fn review(directory: &Path, root: &str, files: &[PathBuf]) -> HtaccessReview {
     let (mut site, mut gaps) =
         (ApacheSite { files: BTreeMap::new(), root: Path::new(root) }, Vec::new());
@@ -115,14 +118,15 @@ pub fn review(directory: &Path, root: &str, files: &[PathBuf]) -> HtaccessReview
 /// Extent to which the entries of `closed` replace each rule.
 #[derive(Default)]
 struct Coverage<'a> {
-    /// Rules from which an entry comes.
+    /// Rules that produced at least one entry.
     used: BTreeSet<Rule<'a>>,
-    /// Rules that refuse a path which no entry covers.
+    /// Rules that block a path which no entry covers.
     incomplete: BTreeMap<Rule<'a>, UncoveredReason>,
 }
 
 impl<'a> Coverage<'a> {
-    /// Returns the entries for `closed`: a directory or an extension as a whole if nothing in it is open, and otherwise single files.
+    /// Returns the entries for `closed`: a whole directory or extension if all of it is blocked,
+    /// and otherwise single files.
     fn closed_entries(&mut self, site: &'a ApacheSite<'_>, files: &[PathBuf]) -> Vec<String> {
         let words = pattern_words(site);
         let mut directories = files
@@ -134,7 +138,7 @@ impl<'a> Coverage<'a> {
         let visible = files.iter().filter(|file| !is_hidden(file));
         let requests = Vec::from_iter(visible.map(|file| (file.clone(), site.blocking_rule(file))));
         let hiding = requests.iter().filter_map(|(_, rule)| *rule).collect_set();
-        // `closed` holds in any letter case.
+        // `closed` is case-insensitive.
         let known = directories
             .iter()
             .map(|directory| directory.as_os_str().to_ascii_lowercase())
@@ -241,7 +245,7 @@ impl<'a> Coverage<'a> {
         let rewrite_reason = |rule: &'a Rewrite| match &rule.action {
             Action::Continue | Action::Stop => None,
             _ if is_for_hidden_names(&rule.line.text) => None,
-            // baton's site has this front controller.
+            // baton's nginx site already routes these requests to `index.php`.
             Action::Replace(target)
                 if (rule.skips_existing_files()
                     || rule.pattern.matches("a1") == Some(true) && rule.conditions.is_empty())
@@ -345,8 +349,10 @@ fn pattern_words(site: &ApacheSite<'_>) -> BTreeSet<String> {
     words.into_iter().take(WORDS_MAX).collect_set()
 }
 
-/// Returns the directories that a rule refuses by name, whether the project has them or not. A rewritten one could be a route, unless
-/// its rule is `hiding` other files.
+/// Returns the directories that a rule blocks by name, whether or not the project has them yet.
+///
+/// A directory that is only rewritten could be a route. It counts only if its rule is in `hiding`,
+/// the rules that block existing files.
 fn blocked_directories(
     site: &ApacheSite<'_>,
     words: &BTreeSet<String>,
@@ -388,7 +394,8 @@ fn blocked_directories(
     all.filter(|directory| is_refused(directory)).collect()
 }
 
-/// Replaces entries by their directories, the fullest first, while there are too many. A directory that leads to `open` files stays.
+/// While there are too many entries, replaces entries by their common directory, starting with the
+/// directory that has the most. Never closes a directory in `open`.
 fn compact(mut closed: BTreeSet<String>, open: &BTreeSet<&Path>) -> Vec<String> {
     let mut below = BTreeMap::<_, Vec<_>>::new();
     for entry in closed.iter().filter(|entry| !entry.starts_with(ANY_DIRECTORY)) {
@@ -410,7 +417,7 @@ fn compact(mut closed: BTreeSet<String>, open: &BTreeSet<&Path>) -> Vec<String> 
     closed.into_iter().collect()
 }
 
-/// Returns whether the site closes a path by itself.
+/// Returns whether a component starts with a dot. baton's nginx site blocks such paths anyway.
 fn is_hidden(path: &Path) -> bool {
     path.iter().any(|name| name.as_encoded_bytes().starts_with(b"."))
 }

@@ -1,8 +1,8 @@
-//! Reader of the directives in a `.htaccess` that decide whether Apache sends a file.
+//! Parses the directives of a `.htaccess` file that decide whether Apache serves a file.
 
 use regex_lite::{Regex, RegexBuilder};
 
-/// Directives that need no counterpart in baton's site.
+/// Directives that need no counterpart in baton's nginx site.
 const IGNORED_DIRECTIVES: [&str; 12] = [
     "adddefaultcharset",
     "addoutputfilterbytype",
@@ -18,25 +18,24 @@ const IGNORED_DIRECTIVES: [&str; 12] = [
     "satisfy",
 ];
 
-/// Line of a `.htaccess`, for messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HtaccessLine {
-    /// Number of the line, from 1.
+    /// Starts at 1.
     pub number: usize,
-    /// Text of the line.
     pub text: String,
 }
 
 /// Directives of one file.
 #[derive(Default)]
 pub(super) struct Htaccess {
-    /// Access to the whole directory.
+    /// Access rules for the whole directory.
     pub access: AccessRules,
     /// `<Files>` and `<FilesMatch>` sections.
     pub sections: Vec<Section>,
-    /// `RewriteRule`s in their order. A file with `RewriteEngine` replaces the rules of the directories above it.
+    /// `RewriteRule`s in their order. A file with `RewriteEngine` replaces the rules of the
+    /// directories above it.
     pub rewrites: Option<Vec<Rewrite>>,
-    /// `Redirect` and `RedirectMatch` with an error status. Their patterns are for the path of the URL.
+    /// `Redirect` and `RedirectMatch` with an error status. Their patterns match the URL path.
     pub error_redirects: Vec<(HtaccessLine, Option<Regex>)>,
     /// Denials that depend on the client or the method.
     pub conditional: Vec<HtaccessLine>,
@@ -44,22 +43,22 @@ pub(super) struct Htaccess {
     pub others: Vec<HtaccessLine>,
 }
 
-/// Section for the files with certain names.
+/// `<Files>` or `<FilesMatch>` section.
 pub(super) struct Section {
     pub line: HtaccessLine,
-    /// `None` if only PCRE can read the pattern.
+    /// `None` if the pattern uses syntax that only PCRE supports.
     pub pattern: Option<Regex>,
     pub access: AccessRules,
 }
 
-/// Directives for access, in the syntax of Apache 2.2 and of 2.4.
+/// Access control directives, in the syntax of Apache 2.2 or 2.4.
 #[derive(Default)]
 pub(super) struct AccessRules {
     /// `Order allow,deny`, which denies by default.
     denies_by_default: Option<HtaccessLine>,
     denies_all: Option<HtaccessLine>,
     allows_all: bool,
-    /// Demand for a password or an address.
+    /// Directive that requires a password or a client address.
     pub restriction: Option<HtaccessLine>,
 }
 
@@ -67,25 +66,27 @@ pub(super) struct AccessRules {
 pub(super) struct Rewrite {
     pub line: HtaccessLine,
     pub pattern: Pattern,
-    /// Each of these lists must have a condition that holds.
+    /// All of the inner lists must hold. An inner list holds if any of its conditions does
+    /// (`[OR]`).
     pub conditions: Vec<Vec<Condition>>,
     pub action: Action,
 }
 
 /// Regular expression that `!` may negate.
 pub(super) struct Pattern {
-    /// `None` if only PCRE can read it.
+    /// `None` if the pattern uses syntax that only PCRE supports.
     pub regex: Option<Regex>,
     pub is_negated: bool,
     pub text: String,
 }
 
-/// `RewriteCond`, for a request whose path is that of an existing file.
+/// `RewriteCond`, evaluated on the assumption that the requested file exists.
 pub(super) enum Condition {
+    /// File test such as `-f`, whose result follows from that assumption.
     Fixed(bool),
-    /// Pattern for the path of the URL.
+    /// Pattern that is matched against the URL path.
     Url(Pattern),
-    /// Pattern for a group of the rule's own pattern.
+    /// Pattern that is matched against a capture group of the rule's pattern, such as `$1`.
     Capture(usize, Pattern),
     /// The result depends on more than the path.
     Unknown,
@@ -98,16 +99,18 @@ pub(super) enum Action {
     Continue,
     /// Apache sends the file.
     Stop,
-    /// Apache answers with an error.
+    /// Apache responds with an error.
     Refuse,
-    /// This script, page or URL answers in place of the file.
+    /// This script, page or URL is served instead of the file.
     Replace(String),
-    /// The request moves to a path that begins with this text, and goes on with a part of its own.
+    /// The request goes to a path that consists of this prefix and a variable part, as in
+    /// `/new/$1`.
     Move(String),
 }
 
 impl AccessRules {
-    /// Returns `Some(Err(..))` with the line that closes the files, `Some(Ok(()))` if they are opened, and `None` if nothing is said.
+    /// Returns `Some(Err(..))` with the line that denies access, `Some(Ok(()))` if access is
+    /// granted, and `None` if no directive decides.
     pub fn decision(&self) -> Option<Result<(), &HtaccessLine>> {
         match (&self.denies_all, &self.denies_by_default, self.allows_all) {
             (Some(line), Some(_), _) | (Some(line), None, false) => Some(Err(line)),
@@ -130,7 +133,7 @@ impl Pattern {
         }
     }
 
-    /// Returns `None` if the pattern cannot be read.
+    /// Returns `None` if the pattern's syntax is unsupported.
     pub fn matches(&self, text: &str) -> Option<bool> {
         Some(self.regex.as_ref()?.is_match(text) != self.is_negated)
     }
@@ -154,7 +157,7 @@ fn arguments(line: &str) -> Vec<&str> {
     all
 }
 
-/// Returns the flags of a rule or a condition, in capitals.
+/// Returns the flags of a rule or a condition, in upper case.
 fn flags(arguments: &[&str]) -> Vec<String> {
     let text = arguments.concat().to_ascii_uppercase();
     text.trim_matches(['[', ']']).split(',').map(str::to_owned).collect()
@@ -195,7 +198,7 @@ impl Action {
             .iter()
             .filter_map(|flag| flag.strip_prefix("R=").or(flag.strip_prefix("REDIRECT=")));
         let path = target.split('?').next().unwrap_or_default();
-        // A script gets what follows its name as an argument.
+        // Whatever follows the script's name is only its `PATH_INFO`.
         let path = path.split_inclusive(".php").next().unwrap_or_default();
         if has_flag(flags, &["F", "FORBIDDEN", "G", "GONE"]) || statuses.any(is_error) {
             Self::Refuse
@@ -216,13 +219,13 @@ impl Action {
 enum Nesting {
     Plain,
     Files,
-    /// The directives hold for some requests alone.
+    /// The directives apply only to some requests.
     Conditional,
     /// The directives are for an Apache without `mod_rewrite`.
     Unused,
 }
 
-/// Returns the lines that are no comments. A backslash joins a line to the next.
+/// Returns the lines without comments. A trailing backslash joins a line to the next.
 fn lines(text: &str) -> Vec<HtaccessLine> {
     let (mut all, mut continues) = (Vec::<HtaccessLine>::new(), false);
     for (index, text) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate() {
@@ -343,7 +346,7 @@ impl Htaccess {
                 access.denies_all = Some(line)
             }
             ["deny", ..] | ["require", "not", ..] => self.conditional.push(line),
-            // Other clients get in too, unless a further line denies them.
+            // Other clients are admitted too, unless another line denies them.
             ["allow", ..] if access.denies_all.is_none() && access.denies_by_default.is_none() => {
                 self.conditional.push(line)
             }

@@ -1,3 +1,5 @@
+//! Tests of which `.htaccess` rules become entries of `closed`, and which are reported instead.
+
 use super::*;
 
 /// Returns the entries for `closed`, and the reason and line number of each gap.

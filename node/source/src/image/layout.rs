@@ -1,4 +1,5 @@
-//! Directory with one image, as `docker save` or the OCI image specification lays it out.
+//! Reads a directory with one image, in the layout of `docker save` or of the OCI image
+//! specification.
 
 use std::fs::File;
 use std::io::{BufReader, Read as _};
@@ -10,14 +11,13 @@ use serde::de::DeserializeOwned;
 use crate::checksum::Checksum;
 use baton_files::image::{JSON_BYTES_MAX, LAYERS_MAX};
 
-/// Indexes that may lie above a manifest. `docker buildx` writes two.
+/// Limit on nested indexes above a manifest. `docker buildx` writes two.
 const DEPTH_MAX: usize = 4;
 
-/// Files of an image.
 #[derive(Debug)]
 pub(super) struct ImageLayout {
     pub(super) config: PathBuf,
-    /// Layers, the lowest first, each with its digest without compression.
+    /// Lowest layer first, each with the digest of its uncompressed content.
     pub(super) layers: Vec<(PathBuf, Checksum)>,
     pub(super) tag: Option<String>,
 }
@@ -119,7 +119,7 @@ fn follow_index(directory: &Path) -> Result<SaveManifest, String> {
                 });
             }
             OciDocument::Index { mut manifests } => {
-                // Attestations have the system "unknown".
+                // Skip attestations, whose OS is "unknown".
                 manifests.retain(|descriptor| {
                     descriptor.platform.as_ref().is_none_or(|platform| platform.os == "linux")
                 });
@@ -142,7 +142,8 @@ fn single_image<T>(images: Vec<T>) -> Result<T, String> {
     <[T; 1]>::try_from(images).map(|[image]| image).map_err(count_error)
 }
 
-/// Returns the path of a file in the directory. An archive could name any file of this machine, or link to it.
+/// Resolves `name` to a file inside `directory`. An untrusted archive could name any file on this
+/// machine, or link to it.
 fn contained_file(directory: &Path, name: &str) -> Result<PathBuf, String> {
     let path = directory
         .join(name)

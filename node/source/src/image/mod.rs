@@ -1,6 +1,7 @@
-//! Images as the source of releases: from an engine of this machine, an archive or an OCI layout.
+//! Turns a container image into the files of a release. The image comes from Docker or podman on
+//! this machine, from an archive, or from an OCI layout.
 //!
-//! * `layout`: finds the configuration and the layers in a directory
+//! `layout` finds the configuration and the layers in an unpacked image.
 
 mod layout;
 
@@ -24,24 +25,25 @@ use baton_files::runnable::read_service_file;
 use layout::ImageLayout;
 pub use layout::read_json;
 
-/// Image to release, if one is named.
+/// Options that select an image to release.
 #[derive(Clone, Debug, Default)]
 pub struct ImageOptions {
-    /// Image to release: its name in Docker or podman on this machine, a file of `docker save`, or an OCI layout. Only
-    /// baton.toml is then taken from the directory, by default the present one.
+    /// Name of an image in Docker or podman on this machine, or the path of a `docker save` archive
+    /// or an OCI layout. If set, only `baton.toml` is taken from the source directory, which
+    /// defaults to the current one.
     pub image: Option<String>,
-    /// Engine that has the image, if both have one of this name: docker or podman.
+    /// Engine to use if both Docker and podman have an image of this name.
     pub engine: Option<ContainerEngine>,
 }
 
-/// Smallest `baton.toml` for an image.
 const MINIMAL_SERVICE_FILE: &str =
     "service = \"shop\"\n[container]\nport = 80\n[ready]\nhttp = \"http://127.0.0.1:${port}/\"";
 
-/// First bytes of a compressed layer, and the program that unpacks it.
+/// Magic bytes of each layer compression, with its decompressor.
 const COMPRESSIONS: [(&[u8], &str); 2] = [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd")];
 
-/// Refuses a directory whose `baton.toml` cannot run an image. People know the directory as `display_name`.
+/// Fails unless the directory's `baton.toml` has a `[container]` section. Messages call the
+/// directory `display_name`.
 pub fn check_definition(directory: &Path, display_name: &str) -> Result<(), CommandError> {
     let text = read_service_file(directory).map_err(CommandError::refused)?.unwrap_or_default();
     let file = service::parse(&text)
@@ -54,7 +56,8 @@ pub fn check_definition(directory: &Path, display_name: &str) -> Result<(), Comm
     }
 }
 
-/// Returns the only engine that has an `image` or a `container` of this name, with its description.
+/// Inspects an `image` or a `container` (`kind`), and returns the engine that has it with the
+/// description. Fails if both engines have different ones of this name.
 pub async fn inspect(
     chosen: Option<ContainerEngine>,
     kind: &str,
@@ -73,7 +76,8 @@ pub async fn inspect(
             Err(reason) => reasons.push(reason),
         }
     }
-    // The command docker can be another name for podman, which comes last.
+    // `docker` may be an alias for podman. Then both report the same ID, and podman wins because it
+    // comes last.
     match (found.pop(), found.pop()) {
         (Some((_, one)), Some((_, other))) if one.get("Id") != other.get("Id") => {
             Err(CommandError::refused(format!(
@@ -88,7 +92,8 @@ pub async fn inspect(
     }
 }
 
-/// Adds an image to the files of a release. Returns the version that the image suggests: its tag, or else its id.
+/// Writes an image into the release directory `tree`. Returns the default version: the image's tag,
+/// or else its ID.
 pub async fn add_to_release(
     image: &str,
     engine: Option<ContainerEngine>,
@@ -111,7 +116,7 @@ async fn unpack_image(
 ) -> Result<PathBuf, CommandError> {
     let (path, saved, unpacked) =
         (Path::new(image), scratch.join("saved.tar"), scratch.join("unpacked"));
-    // A directory with sources often has the name of its image.
+    // Test for the marker file, because a source directory often has the same name as its image.
     if path.join("oci-layout").exists() {
         return Ok(path.to_owned());
     }
@@ -151,7 +156,8 @@ fn write(layout: &ImageLayout, tree: &Path, scratch: &Path) -> io::Result<Checks
     Checksum::of_file(&config)
 }
 
-/// Returns the path of a layer without compression. With it, one changed file would change all chunks after it.
+/// Decompresses a layer if necessary, and returns its path. In a compressed layer, one changed file
+/// would change all the chunks after it.
 fn uncompressed(layer: &Path, scratch: &Path) -> io::Result<PathBuf> {
     let mut first = Vec::new();
     File::open(layer)?.take(4).read_to_end(&mut first)?;

@@ -1,8 +1,16 @@
-//! The form of the entries in `frameworks/`, which say all that baton knows about kinds of projects.
+//! Schema of the TOML rules in `frameworks/`, which hold all that baton knows about frameworks.
 //!
-//! The first entry whose conditions hold makes the proposal. `<name>` in any text stands for a *fact*: a named group of a pattern that
-//! has matched, a file that a condition has found, or a value of `let`. `<name.module>` is a file as a Python module, `<name.path>` the
-//! reverse, `<name.package>` its first directory, and `<name.name>` its name without its endings. `<top>` is the way to the top of the workspace.
+//! An entry is the top-level rule for one framework. The first entry whose conditions hold produces
+//! the proposal.
+//!
+//! In any text, `<name>` is replaced by a *fact*: a named group of a matched pattern, a file that a
+//! condition has found, or a value from `let`. A suffix transforms the fact:
+//! - `<name.module>`: a file path as a Python module
+//! - `<name.path>`: a Python module as a path
+//! - `<name.package>`: the first directory of a path
+//! - `<name.name>`: the file name without extensions
+//!
+//! `<top>` is the relative path to the workspace root.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +18,8 @@ use baton_base::collect::CollectTree as _;
 use baton_spec::runtime::RuntimeTool;
 use serde::Deserialize;
 
-/// Files with entries, in the order in which they are tried. Most projects have a `package.json` for their assets.
+/// Entries are tried in this order. Node comes late, because most projects have a `package.json`
+/// for their assets.
 const RULE_FILES: [&str; 6] = [
     include_str!("frameworks/python.toml"),
     include_str!("frameworks/ruby.toml"),
@@ -20,66 +29,76 @@ const RULE_FILES: [&str; 6] = [
     include_str!("frameworks/general.toml"),
 ];
 
-/// All entries.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct FrameworkCatalog {
     #[serde(rename = "framework")]
     pub frameworks: Vec<FrameworkRule>,
-    /// Rules that others name in `uses`.
+    /// Rules that other rules include through `uses`.
     pub shared: BTreeMap<String, FrameworkRule>,
 }
 
-/// An entry, or a part of one. If all of `when` holds, its steps are `let`, `uses`, its own values, the `first` rule that holds, and
-/// each rule of `also` that does. A later value replaces an earlier one, and lists grow.
+/// An entry, or a nested part of one. If all conditions in `when` hold, it is applied in this
+/// order:
+/// 1. the facts of `let`
+/// 2. the shared rules in `uses`
+/// 3. its own values
+/// 4. the first matching rule in `first`
+/// 5. every matching rule in `also`
+///
+/// A later value replaces an earlier one, and lists are appended.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct FrameworkRule {
     pub when: Vec<Condition>,
     #[serde(rename = "let")]
     pub facts: BTreeMap<String, String>,
-    /// Facts of an entry that `--framework` has named, for those that its conditions do not find.
+    /// Fallback facts for when `--framework` forces this entry, and its conditions do not find
+    /// them.
     pub defaults: BTreeMap<String, String>,
     pub uses: Vec<String>,
     pub first: Vec<Self>,
     pub also: Vec<Self>,
 
-    /// Kind of the project, and a part of it, for people.
+    /// Display name of the framework, and of a detected feature (`with`), as in "Django with
+    /// migrations".
     pub name: Option<String>,
     pub with: Option<String>,
-    /// Values of `--framework`, in place of the name.
+    /// Values of `--framework` that select this entry. The default is derived from `name`.
     pub known_as: Option<Vec<String>>,
     pub kind: Option<ProposalKind>,
-    /// Whether only a script of `package.json` speaks for the kind.
+    /// Whether the match is weak, because it rests only on a script in `package.json`.
     pub vague: bool,
 
-    /// Tools of `[runtime]`, whose versions the project declares, and packages of the system for each server and for the build.
+    /// Tools for `[runtime]`, whose versions the project declares. The next two fields are system
+    /// packages for each server, and for the build.
     pub runtime: Vec<RuntimeTool>,
     pub packages: Vec<String>,
     pub build_packages: Vec<String>,
-    /// Debian's packages with programs of the build, which a server may also have from elsewhere.
+    /// Debian packages with build tools, which a server may already have from another source.
     pub build_tools: Vec<String>,
 
-    /// Commands of a shell.
+    /// Shell commands.
     pub build: Vec<String>,
-    /// Beginnings of those commands that only install dependencies, and the only files that these read, separated by spaces.
+    /// Prefixes of the build commands that only install dependencies. `install_from` lists the only
+    /// files that these commands read, separated by spaces.
     pub install: Vec<String>,
     pub install_from: Vec<String>,
     pub output: Option<String>,
-    /// Words of a command, with the quotes of a shell, as in `tasks` and `workers`.
+    /// Command line with shell quoting, like the values of `tasks` and `workers`.
     pub run: Option<String>,
     pub env: BTreeMap<String, String>,
     pub tasks: BTreeMap<String, String>,
     pub each_server: bool,
     pub workers: BTreeMap<String, String>,
-    /// Commands that are due each minute.
+    /// Commands to run every minute.
     pub jobs: BTreeMap<String, String>,
-    /// Port at which the service always listens.
+    /// Port on which the service always listens.
     pub port: Option<String>,
 
-    /// Path of a page that answers with 200 only if the application works.
+    /// Path of a page that responds with 200 only if the application works.
     pub probe: Option<String>,
-    /// Good statuses of `/`, if they are others than 200.
+    /// Status codes of `/` that count as healthy, if not just 200.
     pub statuses: Vec<i64>,
     pub grpc: bool,
     pub host: Option<String>,
@@ -95,33 +114,37 @@ pub(super) struct FrameworkRule {
     pub assets: Vec<String>,
     pub writable: Vec<String>,
     pub exclude: Vec<String>,
-    /// Patterns that are excluded from most projects, and not from this one.
+    /// Patterns that are usually excluded, but that this project must release.
     pub releases: Vec<String>,
-    /// Patterns of what the build makes. A release needs these paths, although git ignores them.
+    /// Patterns of the build's output. A release needs these paths, although git ignores them.
     pub results: Vec<String>,
 
-    /// Settings for `node.toml`. `secrets` names those that need an `env_file`.
+    /// Settings for `node.toml`, down to `secrets`, which describes the variables that need an
+    /// `env_file`.
     pub persist: Vec<String>,
-    /// Whether the application keeps data in files whose place is not known.
+    /// Whether the application stores data in files at an unknown path.
     pub keeps_files: bool,
-    /// Whether applications of the kind often write among their own files, each in another place.
+    /// Whether such applications often write among their source files, at paths that differ between
+    /// projects.
     pub hides_data: bool,
     pub user: Option<String>,
     pub secrets: Option<String>,
 
-    /// Sentences for people: choices that the files do not prove, what they do not tell at all, and faults of the project.
+    /// Notes for the user: assumptions without proof in the files (`assumes`), what the files do
+    /// not reveal (`unknown`), and defects of the project (`warns`).
     pub assumes: Vec<String>,
     pub unknown: Vec<String>,
     pub warns: Vec<String>,
-    /// Things that the files do not tell about `run`. A declared command settles them.
+    /// Like `unknown`, but about `run`. Dropped if the project declares its command.
     pub doubts_of_command: Vec<String>,
-    /// Faults that an image may have mended in its own way.
+    /// Warnings that apply only without a Dockerfile, because an image may fix the defect in its
+    /// own way.
     pub warns_without_image: Vec<String>,
-    /// Sentences that hold for each project of the kind. They become comments in the file.
+    /// Assumptions that hold for every project of this kind. They become comments in `baton.toml`.
     pub stock: Vec<String>,
 }
 
-/// Kind of a release.
+/// What the proposed release is: a process, files for a web server, or a container image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum ProposalKind {
@@ -131,39 +154,45 @@ pub(super) enum ProposalKind {
     Image,
 }
 
-/// Condition on the files of a project. Paths are separated by spaces, may have a `*` in each name, and are tried in their order.
+/// Condition on a project's files. Paths are separated by spaces and tried in order. Each component
+/// may contain one `*`.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 pub(super) enum Condition {
-    /// Paths of which any must exist.
+    /// At least one of these paths must exist.
     Exists(String),
     Search(Search),
 }
 
-/// Search for a file.
+/// Condition that searches for a file, or for a pattern in it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Search {
     pub file: String,
-    /// Regular expression for the file's text without its comments. `^` is the start of a line.
+    /// Regular expression that the file must match, ignoring comment lines. `^` matches at the
+    /// start of each line.
     pub has: Option<String>,
     /// Whether git must track the file.
     pub tracked: bool,
-    /// Whether the search must fail.
+    /// Negates the condition.
     pub not: bool,
-    /// Facts that get the path of the first file, and those of all.
+    /// Name of the fact that receives the first matching path. `all` names the fact that receives
+    /// all paths.
     #[serde(rename = "as")]
     pub first: Option<String>,
     pub all: Option<String>,
-    /// Fact that gets `NAME=${NAME:-1}` for each match of the group `name`, in all files.
+    /// Name of the fact that receives placeholder variables: `NAME=${NAME:-1}` for each match of
+    /// the group `name`, in all files.
     pub dummies: Option<String>,
-    /// Whether the project must be a member of a workspace. No file counts then.
+    /// Instead of searching for a file, requires the project to be a workspace member.
     pub member: bool,
-    /// Package that a manifest must name. No file counts then.
+    /// Instead of searching for a file, requires this package in a manifest.
     pub dependency: Option<String>,
-    /// Beginning of the name of a script in `package.json`, in place of a file.
+    /// Instead of searching for a file, requires a script in `package.json` whose name has this
+    /// prefix.
     pub script: Option<String>,
-    /// Variable for which the project must declare a value, which the fact `as` gets. No file counts then.
+    /// Instead of searching for a file, requires a declared value for this variable. The fact `as`
+    /// receives the value.
     pub variable: Option<String>,
 }
 
@@ -177,10 +206,10 @@ impl FrameworkCatalog {
         })
     }
 
-    /// Returns the entries that a person means by a name such as `nextjs`.
+    /// Returns the entries that match a name that the user typed, such as `nextjs`.
     ///
     /// # Errors
-    /// No entry has that name. The message lists the names.
+    /// No entry has that name. The message lists the valid names.
     pub(super) fn find_by_name(&self, typed: &str) -> Result<Vec<&FrameworkRule>, String> {
         let key = |name: &str| {
             let name = name.trim().to_ascii_lowercase().replace(|c: char| !c.is_alphanumeric(), "");

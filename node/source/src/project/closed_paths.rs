@@ -1,4 +1,5 @@
-//! Part of a proposal that replaces the `.htaccess` files of a project.
+//! Fills a proposal's `closed` list (paths that are never served) from the project's `.htaccess`
+//! files, which nginx ignores.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,21 +12,23 @@ use super::proposal::{ServiceProposal, gitignore_matcher};
 use crate::contents::DirectoryScan;
 use crate::htaccess::{self, UncoveredReason, UncoveredRule};
 
-/// Rules of one file and one reason whose text is shown. The others get their line number alone.
+/// Number of rules that a warning quotes, per file and reason. The rest appear only as line
+/// numbers.
 const QUOTED_MAX: usize = 3;
 
-/// Bytes of a rule that are shown.
+/// A quoted rule is shortened to this length.
 const QUOTE_BYTES_MAX: usize = 160;
 
 impl ServiceProposal {
-    /// Closes what the `.htaccess` files of a site close for Apache, and names the other rules.
+    /// Adds the paths that `.htaccess` files block to `closed`, and warns about the rules that this
+    /// does not cover.
     pub(super) fn close_htaccess_paths(&mut self, directory: &Path) {
         if self.kind() != ProposalKind::Files {
             return;
         }
         let excluded = gitignore_matcher(&self.excluded());
         let mut files = DirectoryScan::ignoring_exclusions(directory).files;
-        // An excluded directory may come back as a path of `persist`, and its `.htaccess` then still counts.
+        // An excluded directory may return as a `persist` path, so its `.htaccess` still counts.
         files.retain(|file| {
             !excluded.matched_path_or_any_parents(file, false).is_ignore()
                 || file.ends_with(".htaccess")
@@ -41,7 +44,8 @@ impl ServiceProposal {
         let htaccess::HtaccessReview { closed: mut denied, mut gaps } =
             htaccess::review(directory, root.unwrap_or_default(), &files);
         let is_closed = |path: &str| all.closed.iter().any(|entry| blocks(entry, path));
-        // Beside the root, only what the top of the project closes is worth a line: it holds again after a rollback to a wider root.
+        // Outside the document root, keep only top-level paths. They matter again after a rollback
+        // to a release with a wider root.
         denied.retain(|path| {
             root.is_none_or(|root| {
                 !blocks(path, root)
@@ -103,7 +107,7 @@ impl ServiceProposal {
     }
 }
 
-/// Names the lines of one file.
+/// Formats the rules of one file for a warning.
 fn format_lines(gaps: &[&UncoveredRule]) -> String {
     let named = gaps.iter().filter(|gap| gap.line.number > 0).enumerate().map(|(index, gap)| {
         match index < QUOTED_MAX {

@@ -1,4 +1,7 @@
-//! Directories in which an application keeps data, by what the project declares for containers and for git.
+//! Guesses where an application stores data, from its container volumes and its `.gitignore` files.
+//!
+//! These directories go into `persist`, the paths that survive a deployment. A directory with code
+//! must not: it would hide the code of later releases.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +11,7 @@ use super::files::{Project, is_shell_safe};
 use super::image::DockerfileCandidate;
 use super::proposal::ServiceProposal;
 
-/// Names of directories that git ignores because they hold data.
+/// An ignored directory with one of these names probably holds data.
 const DATA_DIR_NAMES: [&str; 10] = [
     "data",
     "var",
@@ -22,23 +25,25 @@ const DATA_DIR_NAMES: [&str; 10] = [
     "instance",
 ];
 
-/// Names among these that no template of a `.gitignore` has, so that the project has chosen them.
+/// The subset that no `.gitignore` template contains, so the project has added them on purpose.
 const UPLOAD_DIR_NAMES: [&str; 3] = ["uploads", "upload", "attachments"];
 
-/// Extensions of the programs and templates that make a directory a part of the application.
+/// Extensions of source files and templates. A directory with such a file is part of the
+/// application.
 const CODE_EXTENSIONS: [&str; 36] = [
     "cjs", "cs", "erb", "ex", "exs", "go", "java", "js", "json", "jsx", "kt", "lua", "mjs", "php",
     "pl", "prisma", "py", "rake", "rb", "rs", "scala", "sh", "sql", "svelte", "ts", "tsx", "vue",
     "ejs", "haml", "hbs", "j2", "jinja", "phtml", "pug", "tpl", "twig",
 ];
 
-/// Entries of a directory that are searched for code without git.
+/// Limit on the search for code in a directory that git cannot list.
 const ENTRIES_MAX: usize = 10_000;
 
-/// Bytes of an `index.php` that only keeps a web server from listing its directory.
+/// Size limit for a placeholder `index.php`, which only stops a web server from listing its
+/// directory.
 const PLACEHOLDER_BYTES_MAX: usize = 100;
 
-/// Directories that a build fills. A volume would hide those of the next release.
+/// Directories that a build writes. A volume there would hide the next release's files.
 const BUILD_OUTPUT_DIRS: [&str; 6] =
     ["node_modules", "static", "staticfiles", "assets", "bundle", "dist"];
 
@@ -46,12 +51,11 @@ pub(super) fn is_build_output(path: &str) -> bool {
     BUILD_OUTPUT_DIRS.iter().any(|it| Path::new(path).ends_with(it))
 }
 
-/// Returns whether the name of a directory says that it has data.
 pub(super) fn has_data_dir_name(path: &str) -> bool {
     path.rsplit('/').next().is_some_and(|name| DATA_DIR_NAMES.contains(&name))
 }
 
-/// Returns a file with code below a directory, at any depth, that git tracks or would add.
+/// Returns any code file below `directory` that git tracks or would add.
 fn find_code_file(project: &Project, directory: &str) -> Option<PathBuf> {
     let is_code = |file: &PathBuf| {
         let is_placeholder = file.ends_with("index.php")
@@ -65,7 +69,7 @@ fn find_code_file(project: &Project, directory: &str) -> Option<PathBuf> {
             && !is_placeholder
     };
     let full = project.0.join(directory);
-    // A downloaded archive has no repository, and its `.gitignore` still tells code from data.
+    // A downloaded archive has no repository, but its `.gitignore` still separates code from data.
     let unpacked = || {
         let mut walk = ignore::WalkBuilder::new(&full);
         let entries = walk.require_git(false).git_global(false).build().flatten().take(ENTRIES_MAX);
@@ -100,27 +104,32 @@ pub(super) fn hides_code(project: &Project, volume: &str, workdir: Option<&str>)
         || project_path(project, volume, workdir).is_some_and(|path| has_code(project, &path))
 }
 
-/// Names a volume for which [`hides_code`] holds.
+/// Describes a volume that is not used because of [`hides_code`].
 pub(super) fn hides_code_note(volume: &str, file: &str) -> String {
     format!(
         "the volume {volume} of {file}, which would hide the files of later releases. If the service keeps data below it, add that directory to --persist"
     )
 }
 
-/// Returns the place in the project of a path in its container, whose `WORKDIR` may be known.
+/// Maps a path in the container to the corresponding path in the project, using `WORKDIR` if it is
+/// known.
 fn project_path(project: &Project, volume: &str, workdir: Option<&str>) -> Option<String> {
     let below = workdir.and_then(|top| Path::new(volume).strip_prefix(top).ok()?.to_str());
     let ends = volume.match_indices('/').filter_map(|(at, _)| volume.get(at + 1..));
-    // A volume at the top, such as /data, is only where a variable of the image leads the application.
+    // Skip top-level volumes such as `/data`: the application uses them only because a variable of
+    // the image points there.
     let existing = ends.skip(1).find(|end| !end.is_empty() && project.0.join(end).is_dir());
-    // A directory for logs often has the name of the application, as its package has.
+    // A log directory is often named after the application, like its source package, so a match
+    // means nothing.
     let existing = existing.filter(|_| !volume.starts_with("/var/log/"));
     join_paths("", below.or(existing)?).filter(|path| !path.is_empty())
 }
 
-/// Returns the directories that a line of a `.gitignore` shows to hold data. Some may have code, too.
+/// Returns the directories that hold data according to the `.gitignore` files. Some may also
+/// contain code.
 pub(super) fn ignored_data_dirs(project: &Project) -> Vec<String> {
-    // The usual template for Python has `var`, `instance` and `media`, whether the project uses them or not.
+    // The usual template for Python has `var`, `instance` and `media`, whether the project uses
+    // them or not.
     let has_database = Dependencies::read(project).sqlite_driver().is_some();
     let mut found = Vec::new();
     for file in project.find(".gitignore */.gitignore */*/.gitignore") {
@@ -142,7 +151,7 @@ pub(super) fn ignored_data_dirs(project: &Project) -> Vec<String> {
             let is_for_uploads =
                 UPLOAD_DIR_NAMES.iter().any(|name| Path::new(&directory).ends_with(name))
                     && !directory.contains('*');
-            // A line without a slash holds at any depth.
+            // A pattern without a slash matches at any depth.
             let mut deeper = Vec::new();
             if is_for_uploads && UPLOAD_DIR_NAMES.contains(&line.trim_end_matches('/')) {
                 let name = line.trim_end_matches('/');
@@ -160,7 +169,8 @@ pub(super) fn ignored_data_dirs(project: &Project) -> Vec<String> {
 }
 
 impl ServiceProposal {
-    /// Narrows each directory of `persist` that has code in this project. Later releases could not change that code.
+    /// Replaces each `persist` directory that contains code by its subdirectories without code.
+    /// Otherwise later releases could not change that code.
     fn narrow_persist_around_code(&mut self, project: &Project) {
         for path in std::mem::take(&mut self.merged.persist) {
             let Some(file) = find_code_file(project, &path) else {
@@ -176,7 +186,8 @@ impl ServiceProposal {
         }
     }
 
-    /// Adds the directories with data to `persist`, and names the volumes that have no place in the project.
+    /// Adds the data directories to `persist`, and reports the volumes that match no path in the
+    /// project.
     pub(super) fn add_data_dirs(
         &mut self,
         project: &Project,

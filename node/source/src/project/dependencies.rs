@@ -1,4 +1,4 @@
-//! Packages that a project needs in production, by its manifests.
+//! Collects a project's production dependencies from its package manifests.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::files::Project;
 use baton_base::collect::CollectTree as _;
 
-/// Manifests in JSON or TOML, each with a table whose keys are packages.
+/// JSON and TOML manifests, each with a JSON pointer to the table whose keys are packages.
 const DEPENDENCY_TABLES: [(&str, &str); 6] = [
     ("package.json", "/dependencies"),
     ("package.json", "/optionalDependencies"),
@@ -17,14 +17,15 @@ const DEPENDENCY_TABLES: [(&str, &str); 6] = [
     ("Cargo.toml", "/dependencies"),
 ];
 
-/// Manifests that are programs or XML. Each of their words may be a package.
+/// Manifests that are code or XML. They are not parsed: every word in them counts as a possible
+/// package.
 const UNPARSED_MANIFESTS: &str = "go.mod Gemfile mix.exs pom.xml build.gradle build.gradle.kts *.csproj */*.csproj src/*/*.csproj";
 
-/// Parts of the names of drivers for databases that run as servers.
+/// Words in the names of drivers for database servers, as opposed to SQLite.
 const SERVER_DRIVERS: [&str; 9] =
     ["pg", "pgx", "pq", "postgres", "postgresql", "psycopg", "psycopg2", "mysql", "mysql2"];
 
-/// Names of a project's packages, in small letters.
+/// Package names, in lower case.
 pub(super) struct Dependencies(BTreeSet<String>);
 
 impl Dependencies {
@@ -52,7 +53,7 @@ impl Dependencies {
             let is_gap = |c: char| !c.is_ascii_alphanumeric() && !"._-/".contains(c);
             names.extend(line.split(is_gap).map(str::to_owned));
         }
-        // Prisma brings the driver that its schema names.
+        // Prisma includes the driver for the provider in its schema.
         let schema = String::from_iter(read("prisma/*.prisma prisma/schema/*.prisma"));
         let pairs = schema.lines().filter_map(|line| line.split_once('='));
         for (_, provider) in pairs.filter(|(key, _)| key.trim() == "provider") {

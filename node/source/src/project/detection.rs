@@ -1,4 +1,5 @@
-//! Applies the entries to a project.
+//! Detects a project's framework by applying the rules in `frameworks/`. See `knowledge` for their
+//! format, and for what a fact is.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use baton_base::collect::CollectTree as _;
 
 type Facts = BTreeMap<String, String>;
 
-/// A project on its way through the entries.
+/// State of one pass through the rules.
 pub(super) struct FrameworkDetector<'a> {
     project: &'a Project,
     catalog: &'a FrameworkCatalog,
@@ -27,7 +28,7 @@ pub(super) fn multiline_regex(text: &str) -> Result<Regex, String> {
     RegexBuilder::new(text).multi_line(true).build().map_err(|error| format!("{text}: {error}"))
 }
 
-/// Puts the facts into a text.
+/// Replaces each `<name>` in a text by its fact.
 fn substitute_facts(facts: &Facts, text: &str) -> Result<String, String> {
     let mut missing = None;
     let filled =
@@ -75,7 +76,7 @@ impl<'a> FrameworkDetector<'a> {
         }
     }
 
-    /// Returns the proposal of the first entry that fits.
+    /// Returns the proposal of the first matching entry.
     ///
     /// # Errors
     /// A file that an entry needs cannot be read.
@@ -84,13 +85,14 @@ impl<'a> FrameworkDetector<'a> {
         Ok(self.apply_first(&self.catalog.frameworks)?.then_some(self.proposal))
     }
 
-    /// Returns the proposal for a project of which only the command in its Procfile is known.
+    /// Returns the proposal for a project where only the Procfile's command is known.
     pub(super) fn detect_from_procfile(mut self) -> Result<ServiceProposal, String> {
         self.apply_shared("any")?;
         self.apply_shared("procfile").map(|()| self.proposal)
     }
 
-    /// Returns the proposal of the first of these entries that fits, or else that of the last one.
+    /// Returns the proposal of the first matching entry in `entries`. If none matches, forces the
+    /// last one and adds a warning.
     pub(super) fn detect_among(
         mut self,
         entries: &[&FrameworkRule],
@@ -157,7 +159,7 @@ impl<'a> FrameworkDetector<'a> {
         })
     }
 
-    /// Takes the steps of a rule, with the facts of its conditions.
+    /// Applies a rule whose conditions have been checked, and have produced `facts`.
     fn apply_with(&mut self, rule: &FrameworkRule, facts: Facts) -> Result<(), String> {
         self.facts = facts.clone();
         for (name, value) in &rule.facts {
@@ -169,7 +171,7 @@ impl<'a> FrameworkDetector<'a> {
         rule.also.iter().try_for_each(|it| self.apply(it).map(drop))
     }
 
-    /// Returns whether a file is found, and adds what it tells to the facts.
+    /// Returns whether the search succeeds, and adds what it captures to `facts`.
     fn search(&self, search: &Search, facts: &mut Facts) -> Result<bool, String> {
         if search.member {
             return Ok(self.project.1.is_some());

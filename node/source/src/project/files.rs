@@ -1,4 +1,4 @@
-//! The files of a project, as the conditions of an entry see them.
+//! Read access to a project's files for framework detection: glob search, and size-limited reading.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-/// Bytes of a project's file that are read. Settings and lists of packages are shorter.
+/// Read limit per file. Settings and package manifests are smaller.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
-/// Paths that one pattern stands for.
+/// Limit on the paths that one pattern matches.
 const MATCHES_MAX: usize = 200;
 
-/// Directories that a `*` does not stand for, because they have the code of others, or tests.
+/// `*` does not match these directories, because they hold third-party code or tests.
 const SKIPPED_DIRS: [&str; 6] = ["node_modules", "vendor", "venv", "env", "tests", "test"];
 
-/// Files at the top of an application.
+/// Package manifests, which mark the root of an application.
 const MANIFESTS: [&str; 10] = [
     "package.json",
     "pyproject.toml",
@@ -29,17 +29,19 @@ const MANIFESTS: [&str; 10] = [
     "mix.exs",
 ];
 
-/// Directory with the sources of an application.
-/// The second field is its path from the top of its workspace, if it is a member of one.
+/// Source directory of an application. The second field is its path from the workspace root, if it
+/// is a workspace member.
 pub(crate) struct Project(pub PathBuf, pub Option<String>);
 
-/// Returns whether a text can stand in a command of the shell as it is, and leads nowhere outside of the project.
+/// Returns whether a text can appear unquoted in a shell command, and contains no `..` that could
+/// leave the project.
 pub(super) fn is_shell_safe(text: &str) -> bool {
     text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./=:@ ".contains(c))
         && !text.contains("..")
 }
 
-/// Returns the text of a file, whichever line ends it has. `>` in Windows PowerShell writes UTF-16.
+/// Decodes a file, and normalizes its line endings. Supports UTF-16, because `>` in Windows
+/// PowerShell writes it.
 fn decode(bytes: &[u8]) -> String {
     let decode_utf16 = |unit: fn([u8; 2]) -> u16| {
         let units = bytes.as_chunks::<2>().0.iter().copied().map(unit);
@@ -54,18 +56,20 @@ fn decode(bytes: &[u8]) -> String {
 }
 
 impl Project {
+    /// Creates a project that belongs to no workspace.
     pub(crate) fn standalone(directory: &Path) -> Self {
         Self(directory.to_owned(), None)
     }
 
-    /// Returns the way to the top of the workspace.
+    /// Returns the relative path to the workspace root, such as `../..`.
     pub(super) fn workspace_root(&self) -> String {
         self.1.as_ref().map_or(".".to_owned(), |member| {
             Vec::from_iter(member.split('/').map(|_| "..")).join("/")
         })
     }
 
-    /// Returns the existing paths that match any of the patterns, in the order of these. A slash stands for the top of the workspace.
+    /// Returns the existing paths that match the space-separated `patterns`, in pattern order. A
+    /// leading slash stands for the workspace root.
     pub(crate) fn find(&self, patterns: &str) -> Vec<String> {
         let expand = |pattern: &str| {
             let pattern = match pattern.strip_prefix('/') {
@@ -89,7 +93,7 @@ impl Project {
         crate::git::is_tracked(&self.0, Path::new(path))
     }
 
-    /// Returns the words of the project's name.
+    /// Splits the directory's name into words of at least three characters.
     pub(super) fn name_words(&self) -> Vec<String> {
         let name = self.0.file_name().unwrap_or_default().to_string_lossy();
         name.split(|it: char| !it.is_ascii_alphanumeric())
@@ -98,14 +102,14 @@ impl Project {
             .collect()
     }
 
-    /// Returns whether a directory has a file that lists the packages of an application.
     pub(super) fn has_manifest(&self, directory: &str) -> bool {
         MANIFESTS.iter().any(|it| self.0.join(directory).join(it).exists())
     }
 
-    /// Returns whether a build would find a source of `COPY`. Of a pattern, only the directory must exist.
+    /// Returns whether a build would find this source of a `COPY`. For a glob, only its directory
+    /// must exist.
     pub(super) fn has_source(&self, context: &str, source: &str) -> bool {
-        // An engine takes the top of the context for its own parent.
+        // Container engines treat `..` at the root of the build context as the root itself.
         let parts = source
             .split('/')
             .skip_while(|it| matches!(*it, "." | ".."))
@@ -117,14 +121,15 @@ impl Project {
         })
     }
 
-    /// Returns whether a path is a file of the project, or has any. Hidden ones only keep an empty directory in git.
+    /// Returns whether `path` is a tracked file, or a tracked directory with files. Hidden files do
+    /// not count, because they only keep an empty directory in git.
     pub(super) fn has_tracked_files(&self, path: &str) -> bool {
         let has_files =
             self.0.join(path).is_file() || !self.matching_names(Path::new(path), "*").is_empty();
         has_files && self.is_tracked(path)
     }
 
-    /// Returns the text of a file with its comments.
+    /// Returns a file's text, including comments. Fails if the file exceeds the size limit.
     pub(super) fn read_whole(&self, path: &str) -> Result<String, String> {
         let path = Some(self.0.join(path)).filter(|it| it.is_file()).ok_or("it is no file")?;
         let mut bytes = Vec::new();
@@ -136,7 +141,7 @@ impl Project {
         }
     }
 
-    /// Returns the values of a file in JSON or TOML; `Null` if it is missing or cannot be read.
+    /// Parses a JSON or TOML file. Returns `Null` if it is missing or invalid.
     pub(crate) fn read_structured(&self, path: &str) -> Value {
         let text = self.read_whole(path).unwrap_or_default();
         match path.ends_with(".json") {
@@ -166,10 +171,10 @@ impl Project {
         names
     }
 
-    /// Returns the text of a file without the lines that are comments; empty for anything but a file.
+    /// Returns a file's text without comment lines. Returns an empty text if `path` is not a file.
     ///
     /// # Errors
-    /// The file cannot be read, or its own tool would refuse it. The message names it.
+    /// The file cannot be read, or is a manifest with invalid syntax. The message names the file.
     pub(super) fn read(&self, path: &str) -> Result<String, String> {
         let (full, mut bytes) = (self.0.join(path), Vec::new());
         if !full.is_file() {

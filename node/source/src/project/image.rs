@@ -1,4 +1,5 @@
-//! Choice of the Dockerfile that a project has for production, with its context and its stage.
+//! Finds a project's Dockerfiles, and ranks them to choose the one for production, with its build
+//! context and target stage.
 
 use std::cmp::Reverse;
 
@@ -9,7 +10,7 @@ use super::declarations::{BACKING_SERVICES, Declarations, DeclaredBuild, has_wor
 use super::files::Project;
 use crate::dockerfile::{BuildStage, Dockerfile};
 
-/// Words in the path of a Dockerfile, or in the name of a stage.
+/// Words that reveal the purpose of a Dockerfile in its path, or of a stage in its name.
 pub(super) const PRODUCTION_WORDS: [&str; 2] = ["prod", "production"];
 pub(super) const DEVELOPMENT_WORDS: [&str; 19] = [
     "dev",
@@ -35,39 +36,39 @@ pub(super) const DEVELOPMENT_WORDS: [&str; 19] = [
 pub(super) const PROXY_NAMES: [&str; 6] =
     ["nginx", "caddy", "traefik", "haproxy", "proxy", "httpd"];
 
-/// Names of the stage that is meant to run.
+/// Usual names of the stage that runs in production.
 const FINAL_STAGE_NAMES: [&str; 6] =
     ["production", "prod", "release", "runner", "runtime", "final"];
 
-/// Endings of files that only are about a Dockerfile.
+/// Files such as `Dockerfile.md` or `Dockerfile.j2` have the name, but cannot be built.
 const NON_DOCKERFILE_EXTENSIONS: [&str; 8] =
     ["dockerignore", "md", "j2", "in", "tt", "erb", "tmpl", "template"];
 
-/// Depth of the search, the entries that it sees, and the Dockerfiles that it reads.
+/// Limits of the search: its depth, the entries visited, and the Dockerfiles read.
 const DEPTH_MAX: usize = 4;
 const ENTRIES_MAX: usize = 100_000;
 const FILES_MAX: usize = 50;
 
-/// Dockerfile of a project.
 pub(super) struct DockerfileCandidate {
     pub build: DeclaredBuild,
     pub dockerfile: Dockerfile,
     pub stage: BuildStage,
     pub suitability: Suitability,
-    /// Whether a file of the project names it for production.
+    /// Whether another file of the project, such as a Compose file, names it for production.
     is_declared: bool,
 }
 
-/// Use of a Dockerfile for production. Each text continues its path.
+/// How well a Dockerfile suits production. Each reason completes a sentence that starts with the
+/// file's path, such as "is for development".
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Suitability {
     Suitable,
-    /// The file is better than no proposal.
+    /// Used only if no framework is detected.
     Doubtful(String),
     Unsuitable(String),
 }
 
-/// Returns whether a command runs a server for development, or only keeps a container alive.
+/// Returns whether a command runs a development server, or only keeps a container alive.
 pub(super) fn is_development_server(command: &str) -> bool {
     let pattern = r"\b(?:runserver\w*|nodemon|(?:npm|pnpm|yarn|bun|next|nuxt|vite|fastapi)(?: run)? (?:start:)?dev|ng serve|sleep infinity)\b|--reload\b|--watch\b|bin/dev\b|tail -f /dev/null";
     Regex::new(pattern).is_ok_and(|it| it.is_match(command))
@@ -88,7 +89,7 @@ fn is_for_development(stage: &BuildStage) -> bool {
         || ["NODE_ENV", "RAILS_ENV", "FLASK_ENV"].into_iter().any(is_set)
 }
 
-/// Returns the paths of the project's Dockerfiles, the topmost first.
+/// Returns the paths of the project's Dockerfiles, the shallowest first.
 pub(super) fn find_dockerfiles(project: &Project) -> Vec<String> {
     let mut walk = WalkBuilder::new(&project.0);
     walk.max_depth(Some(DEPTH_MAX))
@@ -116,7 +117,8 @@ pub(super) fn find_dockerfiles(project: &Project) -> Vec<String> {
 }
 
 impl DockerfileCandidate {
-    /// Reads a Dockerfile, with what the project declares about its build.
+    /// Reads a Dockerfile, and chooses its target and context. Uses the project's declarations
+    /// where they exist.
     pub(super) fn read(
         project: &Project,
         path: &str,
@@ -162,7 +164,8 @@ impl DockerfileCandidate {
         let missing_sources = |context: &str| {
             Vec::from_iter(stage.sources.iter().filter(|it| !project.has_source(context, it)))
         };
-        // With `COPY . .` alone, the directory of the Dockerfile is the context only if it is that of an application.
+        // `COPY . .` works in any context. Then prefer the Dockerfile's directory only if it has a
+        // package manifest.
         let ancestors =
             Vec::from_iter(path.match_indices('/').filter_map(|(at, _)| path.get(..at)));
         let contexts = [""].into_iter().chain(ancestors).map(|directory| {
@@ -203,7 +206,7 @@ impl DockerfileCandidate {
         Ok(Self { build, dockerfile, stage, suitability: fitness, is_declared })
     }
 
-    /// Returns a key by which the best candidate is the least.
+    /// Returns a sort key that puts the best candidate first.
     pub(super) fn rank(&self) -> impl Ord + use<> {
         let path = &self.build.dockerfile;
         let is_plain = matches!(path.rsplit('/').next(), Some("Dockerfile" | "Containerfile"))

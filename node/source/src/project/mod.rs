@@ -1,9 +1,16 @@
-//! Proposal of a `baton.toml` for a project, from what it declares, and from the files by which its kind is known.
+//! Inspects a project and proposes a `baton.toml` for it. This is the logic behind `baton new`.
 //!
-//! * `declared`: what it tells other tools; `image`: its Dockerfile; `preference`, `web`: the proposals from these
-//! * `versions`: those of its runtimes; `dependencies`: its packages; `needs`: what follows from them; `data`: where it writes; `workspace`: its members
-//! * `frameworks/`: an entry for each kind; `knowledge`: their form; `recognition`: applies them to the project's `files`
-//! * `proposal`: the file; `findings`: what a person must know about it; [`setup`]: the commands for its group
+//! A proposal draws on two things: the framework that baton detects, and what the project declares
+//! for other tools, such as a Procfile or a Compose file. Declarations take precedence.
+//!
+//! - Inputs: `files` (file access), `declared` (files of other tools), `image` (Dockerfiles),
+//!   `dependencies`, `versions` (of runtimes), `workspace` (monorepos)
+//! - Framework detection: `frameworks/` has the rules, `knowledge` their schema, and `recognition`
+//!   applies them
+//! - Refinements: `preference` and `web` (declared commands), `data` (persistent directories),
+//!   `needs` (checks for any framework), `closed` (`.htaccess` rules)
+//! - Outputs: `proposal` (the file), `findings` (notes for the user), [`setup`] (the commands that
+//!   create the group)
 
 mod catalog;
 mod closed_paths;
@@ -44,24 +51,25 @@ pub use proposal::ServiceProposal;
 pub(crate) use versions::satisfies_range;
 use web_command::WebCommand;
 
-/// Longest name that is made of a directory's name.
+/// Length limit for a name that is derived from a directory or a command.
 const NAME_CHARS_MAX: usize = 30;
 
-/// Dockerfile that a proposal is to build.
+/// Which Dockerfile a proposal should build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DockerfileChoice<'a> {
-    /// The project's one for production, if it has any.
+    /// The project's production Dockerfile, if it has one.
     Best,
     /// The one at this path in the project.
     Named(&'a str),
-    /// None: the release is a plain process, or files.
+    /// No Dockerfile: the release is a plain process, or files.
     Plain,
 }
 
-/// Looks at a project, and proposes its `baton.toml`. A person may have `framework_name` its framework.
+/// Inspects a project, and proposes its `baton.toml`. `framework_name` is the framework that the
+/// user has specified, if any.
 ///
 /// # Errors
-/// The project is of no known kind, or has a file that cannot be read.
+/// The kind of project is unknown, or one of its files cannot be read.
 pub fn propose(
     directory: &Path,
     framework_name: Option<&str>,
@@ -172,12 +180,13 @@ pub fn propose(
     Ok(proposal)
 }
 
-/// Returns the values of variables that a project declares for any kind of release.
+/// Returns the variable values that the project declares, and that apply to every kind of release.
 fn declared_settings(declared: &[Declarations]) -> BTreeMap<String, String> {
     declared.iter().flat_map(|file| file.settings.clone()).collect_map()
 }
 
-/// Returns the proposal of the framework that fits. A command in the Procfile counts for more than a vague one.
+/// Returns the proposal for the matching framework. A command in the Procfile wins over a `vague`
+/// match, which rests only on a script in `package.json`.
 fn detect_framework(
     project: &Project,
     catalog: &FrameworkCatalog,
@@ -209,12 +218,12 @@ fn named_framework(
         .detect_among(&catalog.find_by_name(name)?)
 }
 
-/// Names the members of a workspace that baton knows how to run, each with its kind.
+/// Lists the workspace members that baton can run, each with its framework, for a message.
 fn describe_members(project: &Project, catalog: &FrameworkCatalog) -> Option<String> {
     let known = workspace::members(project).into_iter().filter_map(|path| {
         let member = Project(project.0.join(&path), Some(path.clone()));
         let found = FrameworkDetector::new(&member, catalog, &BTreeMap::new()).detect().ok()??;
-        // A library has a script to build, too.
+        // A build script alone does not make an application: libraries have one too.
         let is_library = found.merged.vague
             && found.merged.kind == Some(catalog::ProposalKind::Files)
             && !found.merged.unknown.is_empty();
@@ -223,7 +232,7 @@ fn describe_members(project: &Project, catalog: &FrameworkCatalog) -> Option<Str
     known.reduce(|all, next| format!("{all}, {next}"))
 }
 
-/// Returns the name for a service, a worker or a task that is most like a text.
+/// Converts a text to a valid name for a service, a worker or a task.
 fn sanitize_name(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
     let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty());

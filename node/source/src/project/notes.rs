@@ -1,14 +1,18 @@
-//! Things that a person must know about a proposal. Those about this project are one list, and the stock sentences are comments in the file.
+//! Notes for the user about a proposal: warnings, assumptions and open questions.
+//!
+//! Notes that are specific to the project are printed as one list. Stock notes, which hold for
+//! every project of its kind, become comments in `baton.toml`.
 
 use super::catalog::ProposalKind;
 use super::declarations::is_secret_name;
 use super::proposal::ServiceProposal;
 use super::setup::{SetupPlan, VARIABLES_FILE};
 
-/// Variables that the list names. The file and the JSON have all.
+/// Number of variables that the printed list shows. The file and the JSON output have the rest.
 const LISTED_VARIABLES_MAX: usize = 8;
 
-/// Variables that the file names, which must stay below the size of a `baton.toml`.
+/// Number of variables in the file's comment. The file must stay within the size limit of
+/// `baton.toml`.
 const COMMENTED_VARIABLES_MAX: usize = 200;
 
 const NO_HEALTH_CHECK: &str = "a health check, so baton asks for /. Unless that page answers with 200 or redirects to a login, name another";
@@ -28,12 +32,13 @@ impl ServiceProposal {
         self.merged.probe.is_none() && !self.merged.grpc && self.merged.statuses.is_empty()
     }
 
-    /// Returns the choices that the files do not prove, and what the servers need.
+    /// Returns what baton has assumed without proof in the files, and what the servers need.
     pub fn assumptions(&self) -> Vec<String> {
         [self.merged.assumes.clone(), self.stock_assumptions()].concat()
     }
 
-    /// Returns what the files do not tell. Each text continues "baton does not know".
+    /// Returns what the files do not reveal. Each text completes the sentence "baton does not
+    /// know".
     pub fn unknown(&self) -> Vec<String> {
         let page = self.lacks_health_check().then(|| NO_HEALTH_CHECK.to_owned());
         self.merged
@@ -45,12 +50,12 @@ impl ServiceProposal {
             .collect()
     }
 
-    /// Returns faults of the project that would show in production.
+    /// Returns the project's defects that would show in production.
     pub fn warnings(&self) -> &[String] {
         &self.merged.warns
     }
 
-    /// Returns what baton has found in this project, the worst first.
+    /// Returns all notes about this project, the most serious first.
     pub fn notes(&self, setup: &SetupPlan) -> Vec<String> {
         let all = &self.merged;
         let unknown = all.doubts_of_command.iter().chain(&all.unknown);
@@ -67,7 +72,8 @@ impl ServiceProposal {
         notes
     }
 
-    /// Returns the names of the variables, those of secrets first, because an application seldom starts without these.
+    /// Returns the variable names with secrets first, because an application rarely starts without
+    /// those.
     fn sorted_variables(&self) -> Vec<&str> {
         let mut names = Vec::from_iter(self.variables.iter().map(String::as_str));
         names.sort_by_key(|name| {

@@ -1,4 +1,8 @@
-//! Proposals from what a project declares. That comes before what baton knows of its framework, and whatever is left over is named.
+//! Applies what a project declares for other tools (Dockerfile, Procfile, Compose file and so on)
+//! to a proposal.
+//!
+//! Declarations override baton's defaults for the framework. Any declaration that is not used is
+//! reported to the user.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,16 +25,18 @@ use super::versions::{self, VersionChoice};
 use super::web_command::WebCommand;
 use crate::migrations;
 
-/// Arguments that `baton deploy` gives values.
+/// Build arguments that `baton deploy` sets by itself.
 const PROVIDED_BUILD_ARGS: [&str; 2] = ["BATON_VERSION", "BATON_COMMIT"];
 
-/// Returns the line for a rule, in which `${` is no placeholder.
+/// Joins arguments into a command line for a rule, and escapes `${` so that baton does not expand
+/// it.
 fn command_line(args: &[String]) -> Option<String> {
     let args = Vec::from_iter(args.iter().map(|it| it.replace("${", "$${")));
     shlex::try_join(args.iter().map(String::as_str)).ok()
 }
 
-/// Like [`command_line`], with the programs of a virtual environment if the release has one.
+/// Like [`command_line`], but runs executables from the release's virtual environment if it has
+/// one.
 fn release_command_line(has_venv: bool, args: &[String]) -> Option<String> {
     let is_outside_venv =
         |executable: &str| executable.contains('/') || ["sh", "bash", "env"].contains(&executable);
@@ -55,7 +61,7 @@ fn is_url_path(text: &&String) -> bool {
 }
 
 impl ServiceProposal {
-    /// Returns the proposal for a Dockerfile. `framework` is the one for a plain process.
+    /// Returns the proposal for a Dockerfile. `framework` is what baton would propose without one.
     pub(super) fn for_image(
         project: &Project,
         chosen: DockerfileCandidate,
@@ -64,7 +70,8 @@ impl ServiceProposal {
     ) -> Self {
         let DockerfileCandidate { mut build, dockerfile, stage, suitability: fitness, .. } = chosen;
         let (file, context) = (build.dockerfile.clone(), build.context.clone().unwrap_or_default());
-        // What baton knows is about the top of the project.
+        // The detected framework describes the project's root, so it does not apply to another
+        // build context.
         let known = framework
             .map(|it| it.merged)
             .filter(|rule| {
@@ -117,7 +124,7 @@ impl ServiceProposal {
                 && !stage.base.contains("unprivileged"))
             .then_some(80),
         ];
-        // Of several, the image knows best.
+        // If a file declares several ports, prefer one that the image exposes.
         let declared_port = |declaration: &Declarations| {
             declaration
                 .ports
@@ -175,7 +182,7 @@ impl ServiceProposal {
         }
 
         let scripts = start_scripts(project, &context, &start);
-        // The lines of a Procfile are whole commands, and would become arguments of an entry point.
+        // Procfile lines are complete commands, but an entry point would receive them as arguments.
         let entry = stage.entrypoint.as_ref().filter(|entrypoint| {
             !entrypoint.is_empty() && !has_word(entrypoint, &["tini", "init", "env"])
         });
@@ -183,13 +190,13 @@ impl ServiceProposal {
             let script = start_scripts(project, &context, entrypoint);
             !["$@", "${@", "$*", "$1", "${1"].iter().any(|all| script.contains(all))
         });
-        // The commands of the other files were written for that entry point.
+        // Commands from other files are written as arguments for this entry point.
         let has_arguments = for_production().any(|declaration| {
             !declaration.runs_without_container
                 && declaration.workers.len() + declaration.tasks.len() > 0
         });
         proposal.bypasses_entrypoint = ignores_arguments && !has_arguments;
-        // An image may start the lines of its Procfile itself.
+        // The image may run its Procfile itself, through a process manager.
         let has_manager =
             has_word(&scripts, &["Procfile", "foreman", "honcho", "overmind", "hivemind"]);
         proposal.merge_commands(
@@ -263,7 +270,8 @@ impl ServiceProposal {
         proposal
     }
 
-    /// Adds what a project declares to the proposal of its framework. Only a Procfile and `app.json` have commands for such a release.
+    /// Applies the project's declarations to a proposal without an image. Only the commands in a
+    /// Procfile or `app.json` can run in such a release.
     pub(super) fn apply_declarations(
         &mut self,
         project: &Project,
@@ -312,12 +320,13 @@ impl ServiceProposal {
         self.merged.results.iter().any(|it| it == "/venv")
     }
 
-    /// Returns the line for a declared command in this release.
+    /// Returns the command line that runs a declared command in this release.
     pub(super) fn release_command_line(&self, args: &[String]) -> Option<String> {
         release_command_line(self.has_venv(), args)
     }
 
-    /// Gives each tool the version that the project declares, also by the images of the Dockerfiles that are `skipped` over.
+    /// Chooses a version for each runtime tool from what the project declares, including the base
+    /// images of the unused Dockerfiles (`skipped`).
     pub(super) fn choose_versions(&mut self, project: &Project, skipped: &[DockerfileCandidate]) {
         let images = Vec::from_iter(skipped.iter().flat_map(|it| it.dockerfile.bases()));
         for tool in self.merged.runtime.clone().collect_set() {
@@ -335,7 +344,8 @@ impl ServiceProposal {
         }
     }
 
-    /// Takes the workers and the tasks of the first file that has any. They replace those of the framework that run the same program.
+    /// Takes the workers from the first file that declares any, and likewise the tasks. They
+    /// replace the framework's commands that run the same executable.
     fn merge_commands(
         &mut self,
         declared: &[Declarations],
@@ -353,7 +363,7 @@ impl ServiceProposal {
             let text = Vec::from_iter(taken.values().map(|it| it.join(" "))).join(" ");
             self.merged.jobs.retain(|name, _| !has_word(&text, &[name]));
             commands.retain(|name, _| {
-                // A process for Celery's beat replaces no worker of Celery.
+                // A process for Celery's beat does not replace a Celery worker.
                 let is_replaced =
                     has_word(&text, &[name]) && (name != "celery" || has_word(&text, &["worker"]));
                 let has_beat = name == "beat" && text.split(' ').any(|word| word == "-B");
@@ -393,7 +403,8 @@ impl ServiceProposal {
         }
     }
 
-    /// Chooses the paths of `persist` beside the `volumes` of an image, which has this working `directory`.
+    /// Chooses the `persist` paths for an image, in addition to its own `volumes`. `directory` is
+    /// the image's `WORKDIR`.
     fn choose_persist_paths(
         &mut self,
         project: &Project,
@@ -446,7 +457,7 @@ impl ServiceProposal {
                 self.merged.warns.push(format!("{} keeps data in {path}, and a container keeps only directories with plain names. Put the data into one, and add that to --persist", declaration.file));
             }
         }
-        // Such a variable tells the application where its volume is.
+        // Keep the variables that tell the application where its volume is.
         let values = declared.iter().filter(|it| !it.is_for_development).flat_map(|it| &it.env);
         for (name, value) in values.filter_map(|(name, it)| Some((name, it.as_ref()?))) {
             let path = value
@@ -469,7 +480,8 @@ impl ServiceProposal {
         self.merged.persist = kept.into_iter().skip(volumes.len()).collect();
     }
 
-    /// Names the steps that an image may need, and that nothing declares. `scripts` is the text of what it starts.
+    /// Notes the migrations, jobs and workers that the image may need, but that nothing declares.
+    /// `scripts` is the text of its start command and scripts.
     fn note_undeclared_steps(&mut self, context: &Path, known: &FrameworkRule, scripts: &str) {
         let example = |command: &String| format!(" such as `{}`", command.replace("venv/bin/", ""));
         let (task, directory) = (known.tasks.values().next(), migrations::find_directory(context));
@@ -536,7 +548,7 @@ impl ServiceProposal {
     }
 }
 
-/// Returns a command, with the text of the project's scripts that it names.
+/// Returns `command`, followed by the text of the project's scripts that it mentions.
 fn start_scripts(project: &Project, context: &str, command: &str) -> String {
     let scripts = command
         .split_whitespace()

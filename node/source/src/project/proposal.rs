@@ -1,4 +1,4 @@
-//! Proposed `baton.toml`.
+//! Accumulates the proposed settings for a project, and renders them as `baton.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -10,38 +10,38 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Val
 use super::catalog::{FrameworkRule, ProposalKind};
 use super::declarations::DeclaredBuild;
 
-/// Paths that no release needs: secrets, logs and the settings of editors. Names without a slash count at any depth.
+/// Paths that no release needs: secrets, logs and editor settings. Names without a slash match at
+/// any depth.
 const ALWAYS_EXCLUDED: [&str; 7] =
     [".env", ".env.*", "*.log", "/.github/", "/.idea/", "/.vscode/", ".DS_Store"];
 
-/// Patterns of what builds usually make, whatever the framework is.
 const COMMON_BUILD_OUTPUTS: [&str; 8] =
     ["dist", "build", "out", "generated", "vendor", "node_modules", "/public/*/", "/static/*/"];
 
-/// Paths that git ignores and that `exclude` names. More would bury the rest of the file.
+/// Limit on the git-ignored paths that `exclude` lists. More would bury the rest of the file.
 const IGNORED_MAX: usize = 100;
 
-/// Proposed `baton.toml`.
+/// Proposed `baton.toml` for a project, with the notes for the user.
 #[derive(Debug, Default)]
 pub struct ServiceProposal {
-    /// Name of the service.
     pub service: String,
-    /// Values of all rules that have applied.
+    /// Merged values of all rules that matched.
     pub(super) merged: FrameworkRule,
+    /// Detected features, such as "migrations", for [`Self::description`].
     pub(super) features: Vec<String>,
-    /// Build of the image, for a Dockerfile.
+    /// Image build, if a Dockerfile is used.
     pub(super) image: Option<DeclaredBuild>,
     /// Version of each tool.
     pub(super) versions: BTreeMap<RuntimeTool, String>,
-    /// Way to the top of the workspace, for a member.
+    /// Relative path to the workspace root, if the project is a member.
     pub(super) root: Option<String>,
-    /// Things that the project declares, and that the file does not use.
+    /// Declarations of the project that the proposal does not use.
     pub unused: Vec<String>,
-    /// Variables that the project names, and that the file does not set.
+    /// Variables that the project mentions, and that the proposal does not set.
     pub variables: BTreeSet<String>,
-    /// Variables that are to get a random value.
+    /// Variables that need a randomly generated value.
     pub(super) random_variables: BTreeSet<String>,
-    /// Variables in which each worker differs from the service.
+    /// For each worker, the variables that differ from those of the service.
     pub(super) worker_env: BTreeMap<String, BTreeMap<String, String>>,
     /// Whether the entry point of the image ignores its arguments.
     pub(super) bypasses_entrypoint: bool,
@@ -57,7 +57,7 @@ pub(super) fn toml_inline_table(all: &BTreeMap<String, String>) -> Item {
     )
 }
 
-/// Returns a table without the keys that have no value, or an empty one.
+/// Builds a table, and omits keys whose value is missing or empty.
 pub(super) fn toml_table<'a>(keys: impl IntoIterator<Item = (&'a str, Option<Item>)>) -> Table {
     let is_empty = |item: &Item| {
         item.as_array().is_some_and(Array::is_empty)
@@ -70,7 +70,7 @@ pub(super) fn toml_table<'a>(keys: impl IntoIterator<Item = (&'a str, Option<Ite
     table
 }
 
-/// Returns whether a command starts work by the clock, so that a second copy would do everything twice.
+/// Returns whether a command is a scheduler, so that a second instance would run every job twice.
 fn is_scheduler(command: &str) -> bool {
     let words = Vec::from_iter(command.split([' ', '/', '\'', '"']));
     let has = |names: &[&str]| words.iter().any(|word| names.contains(word));
@@ -85,7 +85,7 @@ pub(super) fn gitignore_matcher<'a>(patterns: impl IntoIterator<Item = &'a Strin
 }
 
 impl ServiceProposal {
-    /// Adds the values of a rule, whose texts `fill` completes.
+    /// Merges the values of a rule. `fill` replaces the placeholders in each text.
     pub(super) fn merge_rule(
         &mut self,
         rule: &FrameworkRule,
@@ -157,10 +157,11 @@ impl ServiceProposal {
         Ok(())
     }
 
-    /// Excludes the paths that git ignores, each with whether it is a directory, apart from the results of the build.
+    /// Adds the paths that git ignores to `exclude`, except for build output. Each path comes with
+    /// whether it is a directory.
     pub(super) fn exclude_ignored(&mut self, ignored: &[(PathBuf, bool)]) {
         let all = &self.merged;
-        // `exclude` applies to the output, all of which is a result.
+        // With `output`, `exclude` applies to that directory, which holds only build output.
         if all.output.is_some() {
             return;
         }
@@ -178,7 +179,8 @@ impl ServiceProposal {
             let is_covered = covered.matched_path_or_any_parents(path, *is_directory).is_ignore();
             let has_result = *is_directory && results.iter().any(|it| it.starts_with(&name));
             let escape = |c: char| "\\*?[]{} ".contains(c).then_some('\\').into_iter().chain([c]);
-            // A release that has the directory of `persist` needs no second tree on each server.
+            // Keep such a directory, empty: if the release contains its `persist` directory, the
+            // servers need no second copy of the tree.
             let stays_empty =
                 *is_directory && all.build.contains(&format!("mkdir -p {}", path.display()));
             (!is_covered && !has_result && !name.contains(char::is_control)).then(|| {
@@ -201,7 +203,7 @@ impl ServiceProposal {
     }
 
     pub(super) fn excluded(&self) -> Vec<String> {
-        // This keeps them on the laptop. What the image gets is the matter of `.dockerignore`.
+        // Keeps `.env` files on the laptop. `.dockerignore` decides what goes into the image.
         if self.kind() == ProposalKind::Image {
             return ALWAYS_EXCLUDED
                 .into_iter()
@@ -213,7 +215,8 @@ impl ServiceProposal {
             .map(str::to_owned)
             .into_iter()
             .filter(|it| !self.merged.releases.contains(it));
-        // A pattern for the top of the sources would hit something else in the output.
+        // A pattern that is anchored at the source root would match something else in the output
+        // directory.
         let custom = self
             .merged
             .exclude
@@ -226,12 +229,12 @@ impl ServiceProposal {
         self.merged.kind.unwrap_or_default()
     }
 
-    /// Returns whether the release is a site without any program.
+    /// Returns whether the release is a static site, without PHP or a process.
     pub(super) fn is_static(&self) -> bool {
         self.kind() == ProposalKind::Files && self.merged.user.is_none()
     }
 
-    /// Returns the kind of the project, for people, such as `Django with migrations`.
+    /// Describes the project for the user, such as `Django with migrations`.
     pub fn description(&self) -> String {
         let name = self.merged.name.as_deref().unwrap_or_default();
         if self.features.is_empty() {
@@ -276,7 +279,6 @@ impl ServiceProposal {
         self.image.as_ref().map(|it| it.dockerfile.as_str())
     }
 
-    /// Returns the text of the file.
     pub fn to_toml(&self) -> String {
         let all = &self.merged;
         let words = |command: &String| toml_array(shlex::split(command).unwrap_or_default());
@@ -353,7 +355,7 @@ impl ServiceProposal {
             Vec::from_iter(self.versions.iter().map(|(tool, version)| (tool.name(), version)));
         let versions = names.iter().map(|(name, version)| (name.as_str(), Some(value(*version))));
         let runtime = toml_table(versions.chain([("packages", Some(toml_array(&all.packages)))]));
-        // `[ready]` comes last, so that a person can add its keys at the end.
+        // `[ready]` comes last, so that the user can append keys to it.
         let file = toml_table([
             ("service", Some(value(&self.service))),
             ("exclude", Some(toml_array(self.excluded()))),

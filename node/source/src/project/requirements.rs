@@ -1,4 +1,5 @@
-//! Needs that follow from the manifests and the directories of a project, whatever its framework is.
+//! Checks that apply to every framework, based on the project's manifests and directories: SQLite,
+//! PHP requirements and migrations.
 
 use super::catalog::ProposalKind;
 use super::dependencies::Dependencies;
@@ -7,11 +8,11 @@ use super::proposal::ServiceProposal;
 use crate::composer::PhpRequirements;
 use crate::migrations;
 
-/// Releases of Debian, each with its PHP.
+/// Debian releases, each with the PHP version that it ships.
 const DEBIAN_PHP: [(&str, &str); 2] = [("12", "8.2"), ("13", "8.4")];
 
 impl ServiceProposal {
-    /// Warns of a SQLite driver, unless the database is known and kept.
+    /// Warns about a SQLite driver, unless the database file is known and persisted.
     pub(super) fn warn_of_sqlite(&mut self, project: &Project) {
         let dependencies = Dependencies::read(project);
         let is_static = self.is_static();
@@ -39,7 +40,8 @@ impl ServiceProposal {
             .insert(0, format!("the project has a SQLite driver, {driver}. {remedy}{condition}"));
     }
 
-    /// Adds the extensions of PHP to the packages, and names its version.
+    /// Adds the packages for the required PHP extensions, and warns if Debian's PHP version does
+    /// not match.
     pub(super) fn require_php(&mut self, project: &Project) {
         if self.kind() != ProposalKind::Files || self.merged.user.is_none() {
             return;
@@ -56,7 +58,7 @@ impl ServiceProposal {
         }));
     }
 
-    /// Names the migrations that no command applies.
+    /// Warns about migrations that no command applies.
     pub(super) fn warn_of_migrations(&mut self, project: &Project) {
         let is_static = self.is_static();
         let is_done = !self.merged.tasks.is_empty()

@@ -1,4 +1,5 @@
-//! Commands that give a project a group of its own, on the servers of a mesh.
+//! Generates the commands that `baton new` suggests: create a group for the project, install its
+//! packages, set its variables, and deploy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,31 +16,31 @@ use super::proposal::{ServiceProposal, toml_array, toml_inline_table, toml_table
 /// File with the variables for production.
 pub(super) const VARIABLES_FILE: &str = ".env.production";
 
-/// Word that a person replaces by the domain.
+/// The user replaces this with the real domain.
 pub const DOMAIN_PLACEHOLDER: &str = "DOMAIN";
 
-/// First port that is proposed.
 const FIRST_PORT: u16 = 8000;
 
-/// Facts about a mesh.
+/// What the suggested commands need to know about the mesh.
 #[derive(Debug, Default)]
 pub struct MeshOverview {
-    /// Servers, the one on which commands run first.
+    /// The first entry is the server on which commands run.
     pub nodes: Vec<NodeView>,
-    /// Groups.
     pub groups: Vec<GroupView>,
-    /// Ports at which programs listen on the first server.
+    /// Ports that are in use on the first server.
     pub listening_ports: BTreeSet<u16>,
-    /// Words that run a command as root on each server, such as `ssh -t dev@web1 sudo`.
+    /// For each server, the prefix that runs a command there as root, such as
+    /// `ssh -t dev@web1 sudo`.
     pub root_prefixes: BTreeMap<String, String>,
-    /// Global options that each command needs, each with a space before it.
+    /// Global options that every command needs, each with a leading space.
     pub options: String,
 }
 
-/// Way from a proposal to its first deployment.
+/// Steps from a proposal to the first deployment.
 #[derive(Debug, Default)]
 pub struct SetupPlan {
-    /// Commands that come before the deployment; none if a person must put a file on each server, such as `wp-config.php`.
+    /// Commands to run before the deployment. Empty if the user must put a file such as
+    /// `wp-config.php` on each server.
     pub commands: Vec<String>,
     /// Whether the mesh has a group for the service already.
     pub has_group: bool,
@@ -47,9 +48,9 @@ pub struct SetupPlan {
     pub deploy: String,
     /// Lines for the `node.toml` of each server.
     pub node_toml: String,
-    /// Harm that the commands could do.
+    /// Warnings about what the commands could break.
     pub(super) warnings: Vec<String>,
-    /// Reasons for the options.
+    /// Explanations of the chosen options.
     pub(super) reasons: Vec<String>,
 }
 
@@ -59,14 +60,15 @@ impl MeshOverview {
         self.groups.iter().any(|group| group.name == name || group.service.as_deref() == Some(name))
     }
 
-    /// Returns the groups that run a service, or that were made for it.
+    /// Returns the groups that run `service`, and the groups of that name that run nothing yet.
     fn groups_of(&self, service: &str) -> Vec<&GroupView> {
         let is_match =
             |group: &&GroupView| group.service.as_ref().unwrap_or(&group.name) == service;
         self.groups.iter().filter(is_match).collect()
     }
 
-    /// Returns the servers that can run a service, apart from those that only balance or build.
+    /// Returns the servers that can run a service. Those that only balance or build are used only
+    /// if there are no others.
     fn candidate_servers(&self) -> Vec<&str> {
         let has_other_work = |node: &NodeView| {
             let is_named = |group: &GroupView| {
@@ -82,7 +84,8 @@ impl MeshOverview {
         chosen.into_iter().map(|node| node.name.as_str()).collect()
     }
 
-    /// Returns the options for what stands in front of the servers: that of the other groups, or else a witness, or else the first server.
+    /// Returns the balancer options for a new group. Reuses the balancer of the other groups, or
+    /// else picks a witness, or else the server `first`.
     fn balancer_options(&self, first: &str) -> String {
         let settings = || self.groups.iter().map(|group| &group.settings);
         let with_site = settings().filter(|settings| settings.has_balancer_site());
@@ -115,7 +118,8 @@ impl MeshOverview {
             })
     }
 
-    /// Returns a port that is free together with the next one. Each group leaves that to its second slot.
+    /// Returns a free port whose successor is also free. Each group reserves the next port for its
+    /// second slot.
     fn free_port(&self, from: u16) -> u16 {
         let mut ports = (from..u16::MAX).step_by(2);
         ports.find(|port| !self.is_taken(*port) && !self.is_taken(port + 1)).unwrap_or(from)
@@ -129,7 +133,8 @@ pub fn free_name(name: &str, is_taken: impl Fn(&str) -> bool) -> String {
 }
 
 impl ServiceProposal {
-    /// Returns the commands for the project in a `directory`. A mesh without servers leaves their names to the person.
+    /// Returns the commands for the project in `directory`. If `mesh` has no servers, the commands
+    /// have placeholders for their names.
     pub fn setup(&self, directory: &Path, mesh: &MeshOverview) -> SetupPlan {
         let (mut setup, service, baton) =
             (SetupPlan::default(), &self.service, format!("baton{}", mesh.options));
@@ -184,7 +189,8 @@ impl ServiceProposal {
                 .extend(is_alone.then(|| self.single_server_note(&group, has_slots)).flatten());
         }
         setup.commands.extend(self.install_commands(mesh, &servers));
-        // A new value would end all sessions of a service that runs.
+        // Only before the first deployment: a new value would end all sessions of a running
+        // service.
         let random = self
             .random_variables
             .iter()
@@ -205,7 +211,7 @@ impl ServiceProposal {
         setup
     }
 
-    /// Returns the paths of `persist` with data that users would miss on another server.
+    /// Returns the `persist` paths whose data visitors would miss on another server.
     fn data_paths(&self) -> Vec<&str> {
         let paths = self.merged.persist.iter().map(String::as_str);
         paths.filter(|path| !has_word(path, &["log", "logs", "env", "php"])).collect()
@@ -215,7 +221,7 @@ impl ServiceProposal {
         self.merged.keeps_files || !self.data_paths().is_empty()
     }
 
-    /// Explains a group of one server.
+    /// Explains why the group has one server, and what that means for updates.
     fn single_server_note(&self, group: &str, has_slots: bool) -> Option<String> {
         let paths = Some(self.data_paths().join(", ")).filter(|paths| !paths.is_empty());
         let reason = self.keeps_files().then(|| {
@@ -249,10 +255,11 @@ impl ServiceProposal {
         }
     }
 
-    /// Returns the option `--persist` with its space; `None` if only `node.toml` can describe the group.
+    /// Returns the option `--persist` with a leading space; `None` if only `node.toml` can describe
+    /// the group.
     fn persist_option(&self) -> Option<String> {
         let is_process = self.kind() == ProposalKind::Process;
-        // PHP gets the group's variables, and then needs no such file.
+        // PHP gets the group's variables, so it needs no `.env` file.
         let paths =
             self.merged.persist.iter().filter(|path| is_process || !path.starts_with(".env"));
         let paths = Vec::from_iter(paths.map(String::as_str));
@@ -269,7 +276,8 @@ impl ServiceProposal {
         })
     }
 
-    /// Returns the commands that install the system's packages. The first server of the mesh builds, if it runs the group.
+    /// Returns the commands that install system packages. Build packages go only to the first of
+    /// `servers`, which is where the build runs.
     fn install_commands(&self, mesh: &MeshOverview, servers: &[&str]) -> Vec<String> {
         let all = &self.merged;
         let lines = servers.iter().enumerate().filter_map(|(number, server)| {

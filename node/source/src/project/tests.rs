@@ -1,3 +1,5 @@
+//! Tests of framework detection, and helpers that create a project from a list of files.
+
 mod data;
 mod declarations;
 mod runtimes;
@@ -18,7 +20,7 @@ fn project(files: &[(&str, &str)]) -> (tempfile::TempDir, PathBuf) {
     (root, directory)
 }
 
-/// Returns the proposal for a project with these files, and its file as baton reads it.
+/// Returns the proposal for a project with these files, and the parsed `baton.toml` that it writes.
 fn propose_for(files: &[(&str, &str)]) -> (ServiceProposal, ServiceFile) {
     let (_root, directory) = project(files);
     let proposal = propose(&directory, None, DockerfileChoice::Best).unwrap();
@@ -168,7 +170,7 @@ fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
     );
     let vite = npm(r#"{"scripts": {"build": "vite build", "start": "vite"}}"#);
     let angular = r#"{"projects": {"shop": {"builder": "@angular/build:application", "outputPath": {"base": "dist/app"}}}}"#;
-    // The files, and then the kind, the command, the output of the build and the path of the probe.
+    // Each case has the files, and the expected `description|command|build output|probe path`.
     let kinds: &[(&[_], _)] = &[
         (&[("app.py", "app = Flask(__name__)")], "Flask|--workers 3 app:app||/"),
         (

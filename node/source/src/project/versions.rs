@@ -1,4 +1,5 @@
-//! Versions of runtimes, from the places at which a project declares them.
+//! Chooses the version of each runtime tool for `[runtime]`, from the files in which a project
+//! declares it, such as `.nvmrc` or `go.mod`.
 
 use baton_base::text::shorten;
 use baton_spec::runtime::RuntimeTool;
@@ -7,7 +8,7 @@ use serde_json::Value;
 use super::detection::multiline_regex;
 use super::files::Project;
 
-/// Way in which a file states a version or a range.
+/// How a file states a version or a range.
 #[derive(Clone, Copy)]
 enum VersionFormat {
     /// The first word of the file.
@@ -16,15 +17,15 @@ enum VersionFormat {
     Key(&'static str),
     /// `packageManager` of `package.json`.
     PackageManager,
-    /// A line of asdf with the name of the tool.
+    /// The tool's line in asdf's `.tool-versions`.
     ToolVersions,
     /// The table `[tools]` of mise.
     Mise,
-    /// The first group of a pattern, in a file that is a program, or XML.
+    /// The first capture group of a regex, for files that are code or XML.
     Pattern(&'static str),
 }
 
-/// Files, and their form.
+/// Space-separated file names, and their format.
 type VersionSource = (&'static str, VersionFormat);
 
 const VERSION_MANAGERS: [VersionSource; 2] = [
@@ -80,7 +81,7 @@ const PNPM: [VersionSource; 2] = [
 ];
 const YARN: [VersionSource; 1] = [("package.json", VersionFormat::PackageManager)];
 
-/// Names of the lines of Node.js with long-term support (nodejs/Release, `CODENAMES.md`).
+/// Codenames of the LTS releases of Node.js (nodejs/Release, `CODENAMES.md`).
 const CODENAMES: [(&str, &str); 9] = [
     ("dubnium", "10"),
     ("erbium", "12"),
@@ -93,11 +94,11 @@ const CODENAMES: [(&str, &str); 9] = [
     ("lithium", "26"),
 ];
 
-/// Characters of a declaration that a message quotes.
 const QUOTE_LEN_MAX: usize = 40;
 
 impl VersionFormat {
-    /// Returns what a file says about the tool with these `names`.
+    /// Returns the version that a file declares for the tool, which may appear under any of
+    /// `names`.
     fn read(self, project: &Project, path: &str, names: &[&str]) -> Option<String> {
         let text = || project.read(path).ok();
         let found = match self {
@@ -127,7 +128,8 @@ impl VersionFormat {
     }
 }
 
-/// Returns a version, the first of several, or that in a table of options.
+/// Extracts a version from a plain value, from the first item of a list, or from a table's
+/// `version` key.
 fn version_of(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
@@ -137,7 +139,8 @@ fn version_of(value: &Value) -> Option<String> {
     }
 }
 
-/// Returns the version or the range that a declaration means; `None` for one such as `system` or `pypy3.10`.
+/// Converts a declaration to a version or a range; `None` for an unsupported one such as `system`
+/// or `pypy3.10`.
 fn normalize(tool: RuntimeTool, declared: &str) -> Option<String> {
     let text = declared.to_ascii_lowercase();
     if let Some(line) = text.strip_prefix("lts").filter(|_| tool == RuntimeTool::Node) {
@@ -154,7 +157,7 @@ fn normalize(tool: RuntimeTool, declared: &str) -> Option<String> {
     if text.starts_with(['<', '>', '=', '~', '^', '!']) || text.contains([' ', '|', ',']) {
         return text.contains(|c: char| c.is_ascii_digit()).then_some(text);
     }
-    // Java has the name of its vendor before the number, and called version 8 "1.8".
+    // A Java version may start with the vendor's name, and Java 8 is also written "1.8".
     let prefix = match tool {
         RuntimeTool::Java => r"(?:[a-z][a-z0-9]*-)*(?:1\.)?".to_owned(),
         _ => format!("(?:v|{}-|prefix:)?", tool.name()),
@@ -163,7 +166,10 @@ fn normalize(tool: RuntimeTool, declared: &str) -> Option<String> {
     Some(found.get(1)?.as_str().to_owned())
 }
 
-/// Returns what baton knows of a tool: its places, its names for managers and as an image, and the versions for a range, the usual one first.
+/// Returns three things about a tool:
+/// - the files that may declare its version
+/// - its names in version managers and images, separated by `|`
+/// - the versions to try for a range, the default first
 fn tool_info(
     tool: RuntimeTool,
 ) -> (&'static [VersionSource], &'static str, &'static [&'static str]) {
@@ -186,7 +192,8 @@ fn numbers(version: &str) -> Vec<u32> {
     version.split('.').map_while(|it| it.parse().ok()).collect()
 }
 
-/// Returns whether the newest release that begins with `version` is in a range of npm, pip, Poetry, Bundler or Composer.
+/// Returns whether the newest release with the prefix `version` satisfies a range in the syntax of
+/// npm, pip, Poetry, Bundler or Composer.
 pub(crate) fn satisfies_range(version: &str, range: &str) -> bool {
     let Ok(comparison) = multiline_regex(r"(>=|<=|~>|~=|!=|==|[<>^~=])?\s*v?(\d[\d.]*)") else {
         return false;
@@ -216,22 +223,21 @@ pub(crate) fn satisfies_range(version: &str, range: &str) -> bool {
     })
 }
 
-/// Version for `[runtime]`.
 pub(super) struct VersionChoice {
     pub version: String,
-    /// Declaration that it follows, if any.
+    /// Declaration that the version comes from; `None` for a default.
     pub source: Option<String>,
     /// Declarations that cannot be read, or that name another version.
     pub unused: Vec<String>,
 }
 
-/// Chooses the version of a tool. `images` are those of the project's Dockerfiles.
+/// Chooses the version of a tool. `images` are the base images of the project's Dockerfiles.
 pub(super) fn choose(project: &Project, tool: RuntimeTool, images: &[&str]) -> VersionChoice {
     let (sources, names, usual) = tool_info(tool);
     let (first, others) = sources.split_at(sources.len().min(1));
     let (mut found, spellings) = (Vec::new(), Vec::from_iter(names.split_terminator('|')));
     for (files, form) in first.iter().chain(&VERSION_MANAGERS).chain(others) {
-        // A member of a workspace has what its top declares.
+        // A workspace member inherits the declarations at the workspace root.
         let paths = files.split(' ').flat_map(|it| [it.to_owned(), format!("/{it}")]);
         for path in paths.flat_map(|it| project.find(&it)) {
             let Some(declared) = form.read(project, &path, &spellings) else { continue };
@@ -266,12 +272,13 @@ pub(super) fn choose(project: &Project, tool: RuntimeTool, images: &[&str]) -> V
     VersionChoice { unused: unused.collect(), version, source }
 }
 
-/// Returns the version for `[runtime]` that follows a version or a range.
+/// Turns a declared version or range into the version for `[runtime]`.
 fn resolve_range(project: &Project, tool: RuntimeTool, declared: &str) -> String {
     let usual = tool_info(tool).2;
     let default = usual.first().copied().unwrap_or("latest");
     let is_exact = declared.chars().all(|it| it.is_ascii_digit() || it == '.');
-    // Bundler and the package managers insist on their exact version. Otherwise any patch will do, as not each is available.
+    // Bundler and the package managers insist on their exact version. For other tools any patch
+    // release is accepted, because not every one is available.
     let is_pinned = project
         .read("Gemfile")
         .is_ok_and(|gemfile| gemfile.lines().any(|it| it.starts_with("ruby")));
@@ -300,7 +307,7 @@ fn resolve_range(project: &Project, tool: RuntimeTool, declared: &str) -> String
     )
 }
 
-/// Returns the version of a package manager that reads the project's lock file.
+/// Returns the package manager version that the format of the project's lock file requires.
 fn version_from_lock_file(project: &Project, tool: RuntimeTool) -> Option<&'static str> {
     let (file, marks): (_, &[_]) = match tool {
         RuntimeTool::Pnpm => {

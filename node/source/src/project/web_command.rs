@@ -1,4 +1,4 @@
-//! The line `web` of a Procfile as the command of a plain process.
+//! Turns the `web` line of a Procfile into the command of a service that runs without a container.
 
 use regex_lite::Regex;
 
@@ -8,17 +8,17 @@ use super::files::Project;
 use super::image::is_development_server;
 use super::proposal::ServiceProposal;
 
-/// Word that stands for the port until the command is quoted.
+/// Stands for the port until the command has been quoted.
 const PORT_PLACEHOLDER: &str = "@PORT@";
 
-/// Option that names the port at which a server listens, and a number.
+/// Matches a listen option with a literal port, such as `--port 5000`.
 const FIXED_PORT_PATTERN: &str =
     r"( (?:--port[= ]|-p |(?:-b|--bind|--listen|--http|--http-socket)[= ]\S*:))\d{2,5}\b";
 
-/// Programs that only start the script or the module after them.
+/// Words that only launch the script or module that follows them.
 const INTERPRETERS: [&str; 7] = ["python", "python3", "-m", "php", "bundle", "exec", "npx"];
 
-/// Line `web`, as a shell would get it.
+/// The `web` line, as a shell command.
 pub(super) struct WebCommand(String);
 
 impl WebCommand {
@@ -36,7 +36,7 @@ impl WebCommand {
 
     /// Returns why the line cannot run on a server, if it cannot.
     pub(super) fn blocker(&self, project: &Project) -> Option<&'static str> {
-        // Buildpacks put their programs into `bin`.
+        // Heroku's buildpacks install their executables in `bin`.
         let is_foreign = |word: &str| {
             let name = word.rsplit('/').next().unwrap_or_default();
             let is_missing = word.starts_with("bin/") && project.find(word).is_empty();
@@ -50,7 +50,8 @@ impl WebCommand {
         is_development_server(&self.0).then_some("which starts a server for development")
     }
 
-    /// Returns whether the line only runs the script `start`, which the entries for Node.js have read.
+    /// Returns whether the line only runs the npm script `start`, which the rules for Node.js
+    /// already handle.
     pub(super) fn is_start_script(&self) -> bool {
         matches!(
             Vec::from_iter(self.0.split_whitespace())[..],
@@ -67,10 +68,10 @@ fn core_command(step: &str) -> String {
 }
 
 impl ServiceProposal {
-    /// Makes the line the command of the service.
+    /// Makes the `web` line the service's command.
     ///
     /// # Errors
-    /// The command of the framework stays, for the returned reason.
+    /// Returns the reason why the framework's command is kept instead.
     pub(super) fn use_web_command(
         &mut self,
         project: &Project,
@@ -106,7 +107,7 @@ impl ServiceProposal {
         Ok(())
     }
 
-    /// Puts `$PORT` in the place of the one number at which a line listens, because the group chooses the port.
+    /// Replaces a single literal listen port by `$PORT`, because the group chooses the port.
     fn with_variable_port(&mut self, line: String) -> String {
         let Ok(fixed) = Regex::new(FIXED_PORT_PATTERN) else { return line };
         if line.contains("$PORT")
@@ -120,8 +121,9 @@ impl ServiceProposal {
         fixed.replace(&line, "${1}$$PORT").into_owned()
     }
 
-    /// Splits a line at `&&`, and drops the first steps that the build or a task takes. A release is read-only, and each server would
-    /// migrate at each start.
+    /// Splits a line at `&&` and `;`, and drops the leading steps that the build or a task already
+    /// runs. They must not run at startup: a release is read-only, and every server would migrate
+    /// at every start.
     fn without_redundant_steps<'a>(&self, line: &'a str) -> Vec<&'a str> {
         if line.contains(['\'', '"', '(', '|', '`']) && line.contains(['&', ';']) {
             return vec![line];
@@ -138,7 +140,8 @@ impl ServiceProposal {
         steps.into_iter().chain(last).collect()
     }
 
-    /// Returns the line for a release that has only one program, or one JAR, under baton's name for it.
+    /// Rewrites the line for a release that contains only one binary or JAR, which baton has named
+    /// `server` or `app.jar`.
     fn adapt_to_build_output(&self, steps: &[&str]) -> Option<String> {
         let ([step], Some(default_command)) = (steps, &self.merged.run) else { return None };
         let mut args = Vec::from_iter(step.split(' '));
@@ -157,7 +160,8 @@ impl ServiceProposal {
     }
 }
 
-/// Lets the last command of a line take the place of the shell, so that it gets the stop signal.
+/// Runs the last command of a line with `exec`, so that it replaces the shell and receives the stop
+/// signal.
 fn with_exec(line: &str) -> String {
     let (first, last) =
         line.rsplit_once(" && ").map_or((None, line), |(first, last)| (Some(first), last));

@@ -1,4 +1,4 @@
-//! Workspaces of npm, pnpm, Yarn and uv: their members, and the proposal for one of these.
+//! Finds the members of an npm, pnpm, Yarn or uv workspace, and adapts a proposal to one member.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use super::catalog::ProposalKind;
 use super::files::Project;
 use super::proposal::ServiceProposal;
 
-/// Directories between a member and the top of its workspace.
+/// Number of ancestor directories that are searched for a workspace root.
 const DEPTH_MAX: usize = 4;
 
 /// Returns the directories of the members, if the project is a workspace.
@@ -41,7 +41,7 @@ pub(super) fn members(project: &Project) -> Vec<String> {
     found
 }
 
-/// Returns the path of a directory from the top of the workspace that has it as a member.
+/// Returns the directory's path from the workspace root, if it is a workspace member.
 pub(super) fn member_path(directory: &Path) -> Option<String> {
     directory.ancestors().skip(1).take(DEPTH_MAX).find_map(|top| {
         let inside = directory.strip_prefix(top).ok()?.to_str()?;
@@ -50,7 +50,8 @@ pub(super) fn member_path(directory: &Path) -> Option<String> {
 }
 
 impl ServiceProposal {
-    /// Lets the paths and the commands of a member begin at the top of its workspace, which is `root` from there.
+    /// Makes a member's paths and commands relative to the workspace root. `root` is the path from
+    /// the member to there.
     pub(super) fn rebase_on_workspace_root(&mut self, member: &str, root: &str, is_hoisted: bool) {
         let all = &mut self.merged;
         all.build.insert(0, format!("cd {member}"));
@@ -72,7 +73,7 @@ impl ServiceProposal {
             .chain(all.workers.values_mut())
             .chain(all.jobs.values_mut())
         {
-            // npm and Yarn install the packages of all members at the top.
+            // npm and Yarn hoist the packages of all members to the workspace root.
             let hoisted = is_hoisted
                 .then(|| command.replace("node_modules/", &format!("{root}/node_modules/")));
             *command = format!("env -C {member} {}", hoisted.as_ref().unwrap_or(command));

@@ -1,5 +1,8 @@
-//! The server's side of an upload: chunks and lists, each in a file that has the name of its hash. All are checked when they
-//! are read, so none is synced, and anybody may delete the directory.
+//! Server side of an upload: a cache of chunks and file lists, each stored in a file that is named
+//! after its hash.
+//!
+//! Every file is verified when it is read. So nothing needs an fsync, and the directory may be
+//! deleted at any time.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
@@ -19,51 +22,53 @@ use baton_api::exit::CommandError;
 use baton_api::view::format_bytes;
 use baton_files::access::{self, FileAccess};
 
-/// Place of the cache, beside those of the builds. No group has a + in its name.
+/// Lies next to the groups' build caches. The `+` prevents a collision, because no group name can
+/// contain it.
 pub const UPLOAD_CACHE_DIR: &str = "/var/cache/baton/+uploads";
 
-/// Size above which the chunks that were used last longest ago are deleted.
+/// Above this size, the least recently used chunks are deleted.
 const CACHE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
-/// Time after which an unused chunk is deleted in any case.
+/// A chunk that is unused for this long is deleted, whatever the cache's size.
 const CHUNK_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Time for which a chunk stays after its use, whatever the size is: its command may not have assembled the files yet.
+/// A chunk is kept this long after its last use even if the cache is too large, because its command
+/// may not have assembled the files yet.
 const CHUNK_RETENTION_MIN: Duration = Duration::from_secs(3600);
 
-/// Size that the chunks of one key never exceed.
+/// Hard quota for the chunks of one deploy key.
 const KEY_BYTES_MAX: u64 = 2 * CACHE_BYTES_MAX;
 
-/// Room on the disk that the uploads of keys leave to the services.
+/// Disk space that uploads by deploy keys must leave free for the services.
 const RESERVED_BYTES: u64 = 256 * 1024 * 1024;
 
-/// Chunks of the list of one upload of a key.
+/// Limit on the size of the file list that a deploy key uploads, in chunks.
 const LIST_CHUNKS_MAX: usize = 128;
 
-/// Room that the smallest file takes.
+/// Disk space that even the smallest file occupies.
 const BLOCK_BYTES: u64 = 4096;
 
-/// Cache of a server. Only its owner can read it.
+/// Chunk cache on a server. Only its owner can read it.
 pub struct UploadCache {
-    /// Directory of the chunks, and of notes about the deployments of uploads.
+    /// Holds the chunks, and records of the deployments of uploads.
     pub directory: PathBuf,
 }
 
 impl UploadCache {
-    /// Opens the cache of this server.
     pub fn open_default() -> Result<Self, CommandError> {
         Self::open(Path::new(UPLOAD_CACHE_DIR))
             .map_err(|error| CommandError::error(format!("{UPLOAD_CACHE_DIR}: {error}")))
     }
 
-    /// Opens the cache of a key. In a shared one, it could find and read the files of others by their hashes.
+    /// Opens the separate cache of a deploy key. In a shared cache, a key could find and read other
+    /// users' files by their hashes.
     pub fn for_key(key: KeyId) -> Result<Self, CommandError> {
         let directory = Self::open_default()?.directory.join("keys").join(key.to_string());
         Self::open(&directory)
             .map_err(|error| CommandError::error(format!("{}: {error}", directory.display())))
     }
 
-    /// Deletes the old chunks of all keys, also of those that upload no more. Blocks.
+    /// Deletes the old chunks of all keys, including keys that have stopped uploading. Blocks.
     pub fn trim_keys() {
         for key in
             fs::read_dir(Path::new(UPLOAD_CACHE_DIR).join("keys")).into_iter().flatten().flatten()
@@ -102,7 +107,7 @@ impl UploadCache {
         self.directory.join("chunks").join(hash.to_string())
     }
 
-    /// Returns a chunk if it is here and whole, and records its use.
+    /// Returns a chunk if it is present and intact, and updates its time of last use.
     fn get(&self, hash: ChunkHash) -> Option<Vec<u8>> {
         let (mut file, mut bytes) = (File::open(self.path(hash)).ok()?, Vec::new());
         file.set_modified(SystemTime::now()).and_then(|()| file.read_to_end(&mut bytes)).ok()?;
@@ -115,10 +120,10 @@ impl UploadCache {
         file.persist(self.path(ChunkRef::from_bytes(bytes).hash)).map(drop).map_err(Into::into)
     }
 
-    /// Takes one upload. Blocks.
+    /// Receives one upload. Blocks.
     ///
     /// # Errors
-    /// The input ends early or is no upload, or the disk has no room.
+    /// The input is truncated or malformed, or the disk is too full.
     pub fn receive(&self, mut input: impl Read, mut responses: impl Write) -> io::Result<()> {
         let mut read = |len: u64, max_bytes: usize| {
             let mut bytes = vec![
@@ -163,7 +168,7 @@ impl UploadCache {
         writeln!(responses, "{RECEIVED_LINE}")
     }
 
-    /// Refuses an upload that would fill the disk, which the services need, too.
+    /// Rejects an upload that would fill the disk, which the services also need.
     fn check_disk_space(&self, needed: u64) -> io::Result<()> {
         let disk = rustix::fs::statvfs(&self.directory)?;
         match disk.f_bavail.saturating_mul(disk.f_frsize) {
@@ -177,7 +182,8 @@ impl UploadCache {
         }
     }
 
-    /// Deletes old chunks, down to `max_bytes` bytes. Returns the size of the others.
+    /// Deletes old chunks until at most `max_bytes` bytes remain, but keeps recently used ones.
+    /// Returns the remaining size.
     pub(super) fn trim(&self, now: SystemTime, max_bytes: u64) -> io::Result<u64> {
         let files = fs::read_dir(self.directory.join("chunks"))?.flatten().filter_map(|entry| {
             let file = entry.metadata().ok()?;
@@ -192,7 +198,7 @@ impl UploadCache {
         for (age, size, path) in files {
             sum += size;
             if age > CHUNK_RETENTION_MIN && (sum > max_bytes || age > CHUNK_RETENTION) {
-                // Another upload may have been faster.
+                // A concurrent upload may have deleted it already.
                 let _ = fs::remove_file(path);
             } else {
                 kept += size;
@@ -201,12 +207,13 @@ impl UploadCache {
         Ok(kept)
     }
 
-    /// Makes the files of an upload. Blocks.
+    /// Reconstructs the files of an upload in a temporary directory. Blocks.
     pub fn assemble(&self, upload: ChunkHash) -> Result<ReleaseSource, CommandError> {
         self.unpack(self.read_list(&[upload]).map_err(unpack_error)?)
     }
 
-    /// Makes the sources that a key has uploaded, from the chunks of their list. Blocks.
+    /// Like [`Self::assemble`], for the sources that a deploy key has uploaded. `list` holds the
+    /// chunks of their file list. Blocks.
     pub fn assemble_for_key(&self, list: &[ChunkHash]) -> Result<ReleaseSource, CommandError> {
         if list.len() > LIST_CHUNKS_MAX {
             return Err(CommandError::refused("the list of the sources is too long"));
@@ -228,7 +235,8 @@ impl UploadCache {
 
     fn unpack(&self, list: FileList) -> Result<ReleaseSource, CommandError> {
         let checkout = temporary_directory()?;
-        // A build gets these files. The directory above stays closed to everybody but root.
+        // The build must be able to read these files. The parent directory stays accessible only to
+        // root.
         let root = checkout.path().join("files");
         let FileList { entries, kind, origin, version } =
             self.write(list, &root).map_err(unpack_error)?;
@@ -246,13 +254,13 @@ impl UploadCache {
     }
 
     fn write(&self, mut list: FileList, root: &Path) -> io::Result<FileList> {
-        // The bounds go by the lengths in the list.
+        // Check each length, because the size limits were computed from the lengths in the list.
         let get = |chunk: &ChunkRef| {
             self.get(chunk.hash)
                 .filter(|bytes| bytes.len() == chunk.len as usize)
                 .ok_or_else(missing_chunk_error)
         };
-        // Links come last, and the deeper ones first, so that nothing is written through one.
+        // Create symlinks last, deepest first, so that nothing is written through one.
         let is_link = |kind: &EntryKind| matches!(kind, EntryKind::Symlink { .. });
         list.entries.sort_by_key(|entry| {
             is_link(&entry.kind).then(|| std::cmp::Reverse(entry.path.components().count()))

@@ -1,8 +1,11 @@
-//! Sources that a laptop sends to a server, which then deploys them as its own.
+//! Uploads a source from a laptop to a server, which then deploys it like a local one.
 //!
-//! The laptop sends the list of the files. The server answers with the chunks that its [`cache`] lacks, and gets those. The
-//! hash of the list names the upload. Nothing else changes on the server, so an upload can be cut off at any point.
-//! Over ssh, all of this is one stream. For the job of a key, each part is a signed call.
+//! The laptop sends the list of files. The server responds with the chunks that are missing from
+//! its [`cache`], and the laptop sends those. The hash of the list identifies the upload. Nothing
+//! outside the cache changes on the server, so an upload can be interrupted at any point.
+//!
+//! Over ssh, the whole exchange is one stream. A CI job that authenticates with a deploy key (from
+//! `baton key new`) sends each part as a signed call.
 
 pub mod cache;
 mod sender;
@@ -19,20 +22,20 @@ use serde::{Deserialize, Serialize};
 
 pub use sender::{Upload, UploadStats};
 
-/// First bytes from the laptop. The length of the list follows.
+/// First bytes that the laptop sends. The length of the file list follows.
 const GREETING: &[u8; 15] = b"baton upload 1\n";
 
-/// Beginning of the server's line that has `1` for each missing chunk, and `0` for the others.
+/// Starts the server's response, which continues with one digit per chunk: `1` if it is missing,
+/// else `0`.
 const MISSING_PREFIX: &str = "baton lacks ";
 
-/// Line of the server once it has all chunks.
+/// The server sends this once it has all chunks.
 const RECEIVED_LINE: &str = "baton has all";
 
-/// Bounds of the sources that a key on another machine has built.
+/// Limits on the sources that a deploy key may upload for a build.
 const SOURCE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 const SOURCE_ENTRIES_MAX: usize = 200_000;
 
-/// Files of an upload.
 #[derive(Serialize, Deserialize)]
 struct FileList {
     entries: Vec<ManifestEntry>,
@@ -45,9 +48,9 @@ struct FileList {
 enum UploadKind {
     /// Directory that is released as it is.
     Directory,
-    /// Files of a commit, or a copy like them, whose `[build]` runs first.
+    /// Files of a commit, or an equivalent copy. Their `[build]` runs first.
     Sources,
-    /// The only entry is meant.
+    /// A single file, which is the only entry of the list.
     File,
 }
 

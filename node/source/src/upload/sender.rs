@@ -1,4 +1,5 @@
-//! The laptop's side of an upload.
+//! Laptop side of an upload: splits the files into chunks, and sends those that the server is
+//! missing.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,10 +19,10 @@ use baton_api::exit::CommandError;
 use baton_files::exclusions::Exclusions;
 use baton_files::runnable::SERVICE_FILE;
 
-/// Bytes that the start files of a login may print before the server's answer.
+/// Limit on the output that the login shell's startup files may print before the server's response.
 const NOISE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Source that is cut into chunks.
+/// Source that has been split into chunks, ready to send.
 pub struct Upload {
     list: FileList,
     encoded: Vec<u8>,
@@ -29,17 +30,16 @@ pub struct Upload {
     locations: BTreeMap<ChunkRef, (PathBuf, u64)>,
 }
 
-/// Bytes of an upload.
 #[derive(Clone, Copy, Debug)]
 pub struct UploadStats {
-    /// Bytes that the server lacked.
+    /// Size of the chunks that the server was missing.
     pub sent_bytes: u64,
-    /// Bytes of all files.
+    /// Size of all files.
     pub total_bytes: u64,
 }
 
 impl Upload {
-    /// Reads the files of a source. Blocks.
+    /// Reads and chunks the files of a source. Blocks.
     pub fn from_source(source: &ReleaseSource) -> Result<Self, CommandError> {
         let (root, file) =
             (&source.path, || EntryKind::File { mode: 0o644, size: 0, chunks: Vec::new() });
@@ -59,7 +59,7 @@ impl Upload {
         };
         let (kind, mut files) = match (root.is_dir(), source.is_commit) {
             (false, _) => (UploadKind::File, vec![single("upload", root.clone())?]),
-            // `exclude` applies to the result of the build.
+            // No exclusions yet: `exclude` applies to the build's output.
             (true, true) => (UploadKind::Sources, listed(&Exclusions::default())?),
             (true, false) => (
                 UploadKind::Directory,
@@ -93,15 +93,15 @@ impl Upload {
         Ok(Self { encoded: codec::encode(&list), list, locations })
     }
 
-    /// Returns the name under which the server knows the upload.
+    /// Returns the hash that identifies the upload on the server.
     pub fn id(&self) -> ChunkHash {
         ChunkRef::from_bytes(&self.encoded).hash
     }
 
-    /// Returns the list of the files as chunks, for a build by a key.
+    /// Returns the encoded file list in chunks, for a build that a deploy key requests.
     ///
     /// # Errors
-    /// The sources are too large for that.
+    /// The upload exceeds the limits for keys, or is not a source for a build.
     pub fn list_for_key(&self) -> Result<Vec<&[u8]>, CommandError> {
         self.list.check_for_key().map(|()| self.encoded.chunks(ChunkParams::SMALL.max()).collect())
     }
@@ -111,10 +111,12 @@ impl Upload {
         self.list.chunks()
     }
 
-    /// Sends what the server lacks, and tells `progress` the bytes that are done, and all that are to be sent. Blocks.
+    /// Sends the chunks that the server is missing, and calls `progress` with the bytes sent and
+    /// the bytes to send in total. Blocks.
     ///
     /// # Errors
-    /// The server has ended, or a file has changed: then the error is of the kind `InvalidData`.
+    /// The server has closed the connection, or a file has changed during the upload
+    /// (`InvalidData`).
     pub fn send(
         &self,
         mut server: impl Write,

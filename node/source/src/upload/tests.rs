@@ -1,4 +1,4 @@
-//! Uploads through a pipe.
+//! Tests of uploads, with pipes in place of ssh.
 
 use std::io::{self, BufReader, Read as _};
 use std::path::Path;

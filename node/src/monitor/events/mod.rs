@@ -1,6 +1,7 @@
-//! Events that this node has found. They are kept on disk, so that streams and notifications go on after a restart.
+//! The log of events that this node has detected. It is stored on disk, so that event streams and
+//! notifications resume after a restart.
 //!
-//! `watch` finds the events, by `baton_rollout::monitor`.
+//! `watch` detects the events with `baton_rollout::monitor`.
 
 mod watch;
 
@@ -21,21 +22,22 @@ use baton_files::access::FileAccess;
 use baton_host::clock;
 use baton_host::store::write_atomically;
 
-/// Number of events that a node keeps.
+/// Older events are dropped.
 const EVENTS_MAX: usize = 500;
 
-/// Content of the file.
+/// Contents of `events.json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct EventLogState {
     events: VecDeque<NumberedEvent>,
-    /// In the file: the events of problems. Among the others, they would keep baton 0.5 from reading it.
+    /// Used only in the file: events about problems are stored separately, because baton 0.5 could
+    /// not read the file if they were in `events`.
     #[serde(default)]
     problems: VecDeque<NumberedEvent>,
-    /// Last event that is no longer kept.
+    /// Id of the newest event that was dropped.
     forgotten: EventId,
-    /// Observer that has found exactly these events.
+    /// State of the observer after it had detected exactly these events.
     observer: Option<Observer>,
-    /// Last event that each destination of notifications is done with.
+    /// For each notification destination, the last event that was sent or dropped.
     notified: BTreeMap<String, EventId>,
     /// Number of events of each kind since the daemon's start.
     #[serde(skip)]
@@ -46,13 +48,14 @@ struct EventLogState {
 #[derive(Clone, Debug)]
 pub(crate) struct EventLog {
     state: Sender<EventLogState>,
-    /// Path of the file. Whoever changes the events holds the lock.
+    /// Path of the file. The lock is held while the events are changed.
     file: Arc<Mutex<PathBuf>>,
     has_listener: Arc<AtomicBool>,
 }
 
 impl EventLog {
-    /// Reads the events in `directory`. Monitoring must not keep the daemon from starting, so an error only costs the old events.
+    /// Reads the events in `directory`. Monitoring must not keep the daemon from starting, so an
+    /// error only loses the old events.
     pub(crate) fn open(directory: &Path) -> Self {
         let file = directory.join("events.json");
         let read =
@@ -72,7 +75,6 @@ impl EventLog {
         }
     }
 
-    /// Returns the id of the latest event.
     pub(crate) fn last_id(&self) -> EventId {
         self.state.borrow().events.back().map(|it| it.id).unwrap_or_default()
     }
@@ -103,27 +105,26 @@ impl EventLog {
         self.state.borrow().counts.get(&kind).copied().unwrap_or_default()
     }
 
-    /// Notes that somebody wants the events of this node.
+    /// Records that a client or a notification destination consumes this node's events.
     pub(crate) fn register_listener(&self) {
         self.has_listener.store(true, Relaxed);
     }
 
-    /// Returns whether somebody does.
     pub(super) fn has_listener(&self) -> bool {
         self.has_listener.load(Relaxed)
     }
 
-    /// Returns whether an event with this key is kept.
     pub(super) fn contains_key(&self, key: &str) -> bool {
         self.state.borrow().events.iter().any(|numbered| numbered.event.key == key)
     }
 
-    /// Returns the last event that a destination is done with. A new destination gets no old events.
+    /// Returns the last event that was sent to a destination or dropped. A new destination gets no
+    /// old events.
     pub(crate) fn last_notified(&self, destination: &str) -> EventId {
         self.state.borrow().notified.get(destination).copied().unwrap_or_else(|| self.last_id())
     }
 
-    /// Records that a destination is done with all events up to `last`.
+    /// Records that all events up to `last` were sent to a destination or dropped.
     pub(crate) async fn set_last_notified(&self, destination: &str, last: EventId) {
         self.update(|state| _ = state.notified.insert(destination.to_owned(), last)).await;
     }
@@ -132,7 +133,7 @@ impl EventLog {
         self.state.borrow().observer.clone()
     }
 
-    /// Adds events, and the `observer` if that has found them.
+    /// Appends events. If an `observer` has detected them, its state is stored with them.
     pub(super) async fn append(&self, observer: Option<Observer>, events: Vec<MonitorEvent>) {
         for MonitorEvent { kind, summary, group, rollout, server, .. } in &events {
             match kind.needs_attention() {
@@ -141,7 +142,7 @@ impl EventLog {
             }
         }
         self.update(|state| {
-            // Ids follow the clock, so that they also grow if the file was lost.
+            // Ids follow the clock, so that they keep growing even if the file was lost.
             let mut id = self.last_id().0.max(u64::try_from(clock::wall_ms()).unwrap_or_default());
             state.observer = observer.or(state.observer.take());
             for event in events {
@@ -156,8 +157,9 @@ impl EventLog {
         .await;
     }
 
-    /// Writes a change to the file, and only then shows it. Otherwise a client would get an event again after a crash, with another
-    /// id. With a full disk, events and notifications go on from memory.
+    /// Writes a change to the file before publishing it. Otherwise a client could get an event
+    /// again after a crash, with a different id. If the disk is full, events and notifications
+    /// continue from memory.
     async fn update(&self, change: impl FnOnce(&mut EventLogState)) {
         let file = self.file.lock().await;
         let (mut state, path) = (self.state.borrow().clone(), file.clone());

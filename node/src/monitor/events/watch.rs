@@ -1,4 +1,5 @@
-//! Loop that shows the mesh to the observer, and records the events that it finds.
+//! Polls the cluster state and the presence of members, and records the events that the observer
+//! derives from them.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -14,13 +15,13 @@ use crate::monitor::Monitor;
 use baton_api::LeaderQuery;
 use baton_host::clock;
 
-/// Pause between two looks at the log.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of times that the leader is asked within the time after which a server is lost.
+/// How often the leader is queried within `lost_after`.
 const QUERIES_PER_LOSS_TIMEOUT: u32 = 12;
 
-/// Finds events until the node ends. A server is lost once it has been silent for `lost_after`.
+/// Detects events until the node stops. A server counts as lost once it has been unreachable for
+/// `lost_after`.
 pub(crate) async fn watch(monitor: Monitor, lost_after: Duration) {
     let mut observer = monitor.events.observer();
     let mut poller =
@@ -47,7 +48,7 @@ fn observe(
     lost_after: Duration,
 ) -> Vec<MonitorEvent> {
     let (cluster, now) = (state.cluster(), clock::wall());
-    // A new node reads the whole log, and what happened before its time is no news.
+    // A new node replays the whole log, and must not report what happened before it joined.
     if !cluster.members().contains_key(&state.id()) {
         return Vec::new();
     }
@@ -64,15 +65,15 @@ fn observe(
     events
 }
 
-/// Questions to the leader about silent members.
+/// Queries the leader for unreachable members.
 struct PresencePoller {
     last_query_at: Instant,
     last_response_at: Instant,
 }
 
 impl PresencePoller {
-    /// Returns which members answer, if a question is due. Thousands of nodes must not ask in vain, so only voters and nodes
-    /// with a listener do.
+    /// Returns which members respond, if a query is due. Only voters and nodes with a listener send
+    /// it, so that thousands of nodes do not load the leader for nothing.
     async fn poll(
         &mut self,
         monitor: &Monitor,
@@ -96,7 +97,7 @@ impl PresencePoller {
             local => local,
         };
         let Some(silent) = silent else {
-            // During an upgrade, the leader may be too old for the question.
+            // During an upgrade, the leader may be too old to know this query.
             if monitor.node.query_leader::<IgnoredAny>(&LeaderQuery::Maintenance).await.is_some() {
                 self.last_response_at = now;
             }

@@ -1,4 +1,4 @@
-//! Common mistakes in the configuration of the balancer beside a node.
+//! Detects common mistakes in the configuration of the balancer beside a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,11 @@ use baton_balancer::haproxy_config::managed_upstream::ManagedUpstream;
 use baton_balancer::{HaProxy, main_backend};
 use baton_host::config::{BalancerKind, Config};
 
-/// Weight that each server line needs. The agent's answer is a percentage of it.
+/// Weight that each server line must have. The agent-check responds with a percentage of it.
 const REQUIRED_WEIGHT: u32 = 100;
 
-/// Returns the problems of the balancer with each of these groups. nginx is judged by the node's last `samples`.
+/// Returns the balancer's problems for each of these groups. HAProxy is inspected directly, and
+/// nginx is evaluated from the node's last `samples`.
 pub(super) async fn problems(
     haproxy: &HaProxy,
     groups: &BTreeMap<GroupName, BTreeSet<ServerName>>,
@@ -57,7 +58,7 @@ pub(super) async fn problems(
     problems
 }
 
-/// Returns the remarks on the balancer that matter to their groups.
+/// Returns the warnings about the balancer's configuration that apply to their groups.
 pub(super) fn warnings(node: &Node) -> Vec<BalancerWarning> {
     let all =
         node.agent().remarks().iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)));
@@ -73,7 +74,7 @@ pub(super) fn warnings(node: &Node) -> Vec<BalancerWarning> {
     all.filter(matters).map(view).collect()
 }
 
-/// Adds where the list has each agent that is not reached.
+/// Adds the ports and the address from the server list to each fault about an unreachable agent.
 fn add_ports(list: &ServerList, faults: &mut [BalancerFault]) {
     for fault in faults {
         if let BalancerFault::AgentUnreachable { server, address, ports } = fault
@@ -87,7 +88,7 @@ fn add_ports(list: &ServerList, faults: &mut [BalancerFault]) {
     }
 }
 
-/// Adds the address at which HAProxy looks for each agent that it does not reach.
+/// Adds the address that HAProxy uses to each fault about an unreachable agent.
 async fn add_addresses(haproxy: &HaProxy, group: &GroupName, faults: &mut [BalancerFault]) {
     let Ok(checks) = HealthSnapshot::read(&haproxy.socket).await else { return };
     let backend = haproxy.backends.get(group).map(|it| main_backend(it));

@@ -1,4 +1,4 @@
-//! File systems whose filling up would harm a service or its deployment.
+//! Measures the free space of the file systems that a service or its deployment depends on.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -8,7 +8,7 @@ use rustix::fs::StatVfsMountFlags;
 
 use baton_api::health::Disk;
 
-/// Places beside the data directory in which units, logs, uploads and images lie.
+/// Paths besides the data directory that hold units, logs, uploads and images.
 const CHECKED_PATHS: [&str; 8] = [
     "/etc",
     "/var/lib",
@@ -20,7 +20,7 @@ const CHECKED_PATHS: [&str; 8] = [
     "/var/lib/docker",
 ];
 
-/// Returns each writable file system once, that of the data directory first.
+/// Returns each writable file system once, starting with the one that holds the data directory.
 pub(super) fn usage(data_dir: &Path) -> Vec<Disk> {
     let device_of = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     let mut devices = BTreeSet::new();

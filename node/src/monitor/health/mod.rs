@@ -1,4 +1,5 @@
-//! Self-check of a node: what the replicated state does not tell.
+//! A node's self-check: it collects the local facts that the cluster state does not have, such as
+//! disk space, clock offset and reachability.
 
 mod balancer;
 mod disks;
@@ -36,7 +37,7 @@ use reachability::DialTarget;
 /// Link that exists while the package's timer for reboots is enabled.
 const REBOOT_TIMER: &str = "/etc/systemd/system/timers.target.wants/baton-reboot.timer";
 
-/// Directory in which systemd has a link for each unit that runs.
+/// Directory in which systemd has a link for each running unit.
 const RUNNING_UNITS: &str = "/run/systemd/units";
 
 /// Members to which a self-check tries to connect.
@@ -46,7 +47,6 @@ pub(crate) enum DialTargets {
     Only(BTreeSet<String>),
 }
 
-/// Result of a self-check on its way to the node that asked.
 #[derive(Serialize, Deserialize)]
 struct SelfCheckResponse {
     /// Wall-clock time of the sender, in milliseconds since 1970.
@@ -54,13 +54,13 @@ struct SelfCheckResponse {
     health: NodeHealth,
 }
 
-/// Decodes the answer of another node, and compares its clock with that of this node.
+/// Decodes another node's response, and computes the offset of its clock.
 pub(crate) fn decode_response(response: &[u8]) -> Option<NodeHealth> {
     let SelfCheckResponse { at_ms, health } = serde_json::from_slice(response).ok()?;
     Some(NodeHealth { clock_ahead_ms: at_ms.saturating_sub(wall_ms()), ..health })
 }
 
-/// Returns the nodes to ask for a self-check. In a large mesh, these are only the neighbors of this node.
+/// In a large mesh, only this node and its neighbors are checked.
 pub(crate) fn nodes_to_check(node: &Node) -> Vec<(NodeId, String)> {
     let members = node.cluster().members();
     let neighbors = node.connected().chain([node.id()]).collect_set();
@@ -69,20 +69,20 @@ pub(crate) fn nodes_to_check(node: &Node) -> Vec<(NodeId, String)> {
     queried.map(|(id, member)| (*id, member.name.to_string())).collect()
 }
 
-/// Self-check that has not run yet, with the parts of the node's state that it needs.
+/// A self-check that has not run yet, with a copy of the node state that it needs.
 pub(crate) struct SelfCheck {
-    /// Facts that need no further look.
+    /// The results that need no I/O.
     partial: NodeHealth,
     config: Arc<Config>,
     setup: setup::ExpectedSetup,
     scrub: Option<ScrubHandle>,
     targets: Vec<DialTarget>,
-    /// All groups of the mesh. A node can follow a source for any of them.
+    /// All groups of the mesh, because a node may follow a source for any of them.
     all_groups: Vec<GroupName>,
     haproxy: HaProxy,
     samples: BTreeMap<GroupName, BalancerReading>,
     adopted: Vec<GroupName>,
-    /// Members of the groups whose balancer the node reads.
+    /// Members of the groups whose balancer this node polls.
     groups: BTreeMap<GroupName, BTreeSet<ServerName>>,
 }
 
@@ -95,7 +95,7 @@ impl SelfCheck {
         dials: &DialTargets,
     ) -> Self {
         let (cluster, local_id) = (node.cluster(), node.id());
-        // In a large mesh, each node needs the voters, and few others.
+        // In a large mesh, a node needs to reach the voters but few other members.
         let needed = |id: &NodeId| {
             *id != local_id && (cluster.members().len() <= FULL_MESH_MAX || cluster.is_voter(*id))
         };
@@ -170,7 +170,7 @@ impl SelfCheck {
         }
     }
 
-    /// Runs the check, and returns the answer to the node that asked.
+    /// Runs the check, and returns the encoded response.
     pub(crate) async fn run(self) -> Vec<u8> {
         let reached = join_all(self.targets.iter().map(DialTarget::dial));
         let (reached, balancer) = tokio::join!(
@@ -178,7 +178,7 @@ impl SelfCheck {
             balancer::problems(&self.haproxy, &self.groups, self.samples, &self.config)
         );
         let disk = rustix::fs::statvfs(&self.config.data_dir).ok();
-        // A unit stays adopted if somebody only deletes it from `node.toml`.
+        // A unit stays adopted if an admin only deletes it from `node.toml`.
         let (mounted, mut adopted) = (systemd::drop_in::mounted_links(), self.adopted);
         for group in &self.all_groups {
             if mounted.contains(&current_link(&self.config.data_dir, group))
@@ -260,7 +260,6 @@ fn is_running(unit: &str) -> bool {
     Path::new(RUNNING_UNITS).join(format!("invocation:{unit}")).is_symlink()
 }
 
-/// Returns the services of this node that are not ready.
 fn unready_services(node: &Node, now: Instant, config: &Config) -> Vec<ServiceProblem> {
     let cluster = node.cluster();
     let was_ready = |group: &GroupName| {

@@ -1,5 +1,5 @@
-//! Attempts to open a new connection to other members. An established connection does not show that a firewall
-//! lets new ones in.
+//! Tests whether other members accept new connections. An established connection does not prove
+//! that a firewall lets new ones in.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -12,10 +12,9 @@ use tokio::time::timeout;
 
 use baton_api::health::{DialFailure, UnreachableMember};
 
-/// Timeout of an attempt: time for a name lookup and one retransmission on a long link.
+/// Allows for a name lookup and one retransmission on a slow link.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Member to connect to.
 pub(super) struct DialTarget {
     name: String,
     addresses: Vec<String>,

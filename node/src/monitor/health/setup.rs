@@ -1,4 +1,6 @@
-//! Setup of this server beside the mesh's: what its groups need and it lacks, and what only its disk has.
+//! Compares this server's setup with the cluster state. It finds drift (binaries and files that its
+//! groups need, but that are missing or changed) and settings that exist only on this server's
+//! disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirEntry;
@@ -15,17 +17,17 @@ use baton_rollout::cluster::document::site::SiteSettings;
 use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
 
-/// Facts of the log that the comparison needs.
+/// What the cluster state expects of this server.
 pub(super) struct ExpectedSetup {
     groups: BTreeMap<GroupName, ExpectedGroup>,
     removed: BTreeSet<GroupName>,
 }
 
 struct ExpectedGroup {
-    /// Kind for which this server was prepared.
+    /// Kind of group for which this server was provisioned.
     kind: Option<GroupKind>,
     needs_certbot: bool,
-    /// Lines of the group, if this server can read them.
+    /// The group's config snippets, if this server can read them.
     snippets: Option<ConfigSnippets>,
     parts: BTreeSet<SnippetTarget>,
     site: SiteSettings,
@@ -87,7 +89,8 @@ impl ExpectedSetup {
         all.filter(|(_, names)| !names.is_empty()).collect_map()
     }
 
-    /// Returns the sites of files whose nginx does not run. Without a probe, nothing else shows that. Blocks.
+    /// Returns the groups whose files nginx should serve while nginx is not running. They have no
+    /// probe, so nothing else would show that. Blocks.
     pub(super) fn stopped_sites(&self) -> Vec<GroupName> {
         let sites = self
             .groups
@@ -122,7 +125,8 @@ impl ExpectedSetup {
     }
 }
 
-/// Looks at the processes only if systemd does not run nginx, which a person may have started in another way.
+/// Scans the processes only if systemd does not run nginx, because an admin may have started it in
+/// another way.
 fn is_nginx_running() -> bool {
     let is_nginx = |process: DirEntry| {
         std::fs::read(process.path().join("comm")).is_ok_and(|name| name == b"nginx\n")

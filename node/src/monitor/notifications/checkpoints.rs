@@ -1,4 +1,4 @@
-//! Place in the events from which a destination gets its notifications after a restart.
+//! Tracks the position in the event log from which a destination resumes after a restart.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,7 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crate::monitor::Monitor;
 use baton_api::monitoring::EventId;
 
-/// Place before each event that is not over yet, and that before the next event. The first one is stored.
+/// Holds the position before each unfinished event, and the position before the next event. The
+/// lowest one is stored.
 pub(super) struct Checkpoints {
     monitor: Monitor,
     destination: String,
@@ -14,7 +15,7 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Stores the first place at once, so that a restart does not skip the next event.
+    /// Stores the initial position at once, so that a restart does not skip the next event.
     pub(super) async fn new(monitor: &Monitor, destination: &str, position: EventId) -> Self {
         monitor.events.set_last_notified(destination, position).await;
         let open = Mutex::new(BTreeSet::from([position]));

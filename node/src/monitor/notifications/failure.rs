@@ -1,29 +1,28 @@
-//! Failures to deliver a message, and whether another attempt can help.
+//! Delivery errors, classified by whether a retry can help.
 
 use std::time::Duration;
 
-/// Failed attempt.
 #[derive(Debug)]
 pub(super) struct DeliveryError {
-    /// Cause, which all members can read.
+    /// All members can read this text.
     pub(super) reason: String,
     pub(super) kind: DeliveryErrorKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeliveryErrorKind {
-    /// The destination is down or out of reach, so that later messages would fail, too.
+    /// The destination is down or unreachable, so later messages would fail, too.
     Unreachable,
-    /// The destination asks for this pause.
+    /// The destination asks to wait this long.
     Busy(Duration),
-    /// The destination has got the message, and failed. The message may be the cause.
+    /// The destination received the message and then failed. The message may be the cause.
     Failed,
-    /// The destination will never take this message.
+    /// The destination will never accept this message.
     Rejected,
 }
 
 impl DeliveryErrorKind {
-    /// Returns what the status of an answer means, and the pause that the answer asks for.
+    /// Classifies an HTTP status. `retry_after` is the value of the `Retry-After` header.
     pub(super) fn from_status(status: u16, retry_after: Option<Duration>) -> Self {
         match (status, retry_after) {
             (429 | 503, Some(retry_after)) => Self::Busy(retry_after),

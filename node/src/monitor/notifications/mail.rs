@@ -1,4 +1,4 @@
-//! Delivery of an e-mail to a mail server.
+//! Delivers a notification by SMTP.
 
 use lettre::address::{Address, Envelope};
 use lettre::transport::smtp::authentication::Credentials;
@@ -16,7 +16,7 @@ use super::message::NotificationMessage;
 use baton_api::http_client::{root_cause, trusted_certificates};
 use baton_host::config::EmailConfig;
 
-/// Message with all that a mail server asks for.
+/// A message with its envelope and credentials.
 struct Mail {
     envelope: Envelope,
     text: String,
@@ -27,7 +27,8 @@ impl Mail {
     async fn deliver(&self, server: AsyncSmtpTransportBuilder) -> Result<(), Error> {
         let Some(login) = self.login.clone() else { return self.attempt(server).await };
         match self.attempt(server.clone().credentials(login)).await {
-            // A relay that knows its clients by their address offers no login. One that needs a login refuses the message.
+            // A relay that recognizes its clients by their address offers no login, so try without
+            // one. A server that requires a login will reject the message.
             Err(error)
                 if error.is_client() && root_cause(&error).contains("authentication mechanism") =>
             {
@@ -70,7 +71,8 @@ pub(super) async fn send(
     }
     sent.map_err(|error| {
         let kind = match (error.is_permanent(), error.status().map(u16::from)) {
-            // These are about the connection or the login, whatever the message is. A new password file helps.
+            // These codes concern the connection or the login, not the message. A retry can
+            // succeed, for example with a new password file.
             (_, Some(421 | 530 | 534 | 535)) => DeliveryErrorKind::Unreachable,
             (true, _) => DeliveryErrorKind::Rejected,
             (false, None) if !error.is_client() => DeliveryErrorKind::Unreachable,
@@ -80,7 +82,8 @@ pub(super) async fn send(
     })
 }
 
-/// Returns whether the configuration rules out a connection without TLS. A password file is never sent over one.
+/// Returns whether the configuration rules out a connection without TLS. The password from a file
+/// is never sent unencrypted.
 fn needs_tls(config: &EmailConfig) -> bool {
     config.login.is_some() || Url::parse(&config.server).is_ok_and(|url| url.scheme() == "smtps")
 }
@@ -97,10 +100,12 @@ fn transport(
     let (tls, port) = match (url.scheme(), needs_tls(config)) {
         ("smtps", _) => (Tls::Wrapper(tls(host, true)?), 465),
         (_, true) => (Tls::Required(tls(host, true)?), 25),
-        // As between mail servers, any certificate is better than no encryption. Many relays have only a self-signed one.
+        // As between mail servers, any certificate is better than no encryption. Many relays have
+        // only a self-signed one.
         (_, false) => (Tls::Opportunistic(tls(host, false)?), 25),
     };
-    // Mail servers refuse a client that calls itself localhost. A path in the address gives another name.
+    // Mail servers reject a client that calls itself localhost, so use the host name. A path in the
+    // URL overrides it.
     let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let name = Some(url.path().trim_matches('/').to_owned()).filter(|name| !name.is_empty());
     let transport = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host)
@@ -122,7 +127,7 @@ fn transport(
 }
 
 fn tls(host: &str, is_verified: bool) -> Result<TlsParameters, String> {
-    // One certificate that cannot be parsed must not cost all the others.
+    // One certificate that cannot be parsed must not invalidate all the others.
     let is_usable = |certificate: &CertificateDer<'static>| {
         RootCertStore::empty().add(certificate.clone()).is_ok()
     };

@@ -1,4 +1,5 @@
-//! Event in the form that a destination takes. Parts of the text come from services, so each form escapes them.
+//! Formats an event for each kind of destination. Parts of the text come from services, so every
+//! format escapes them.
 
 use baton_rollout::monitor::event::MonitorEvent;
 use data_encoding::{BASE64, BASE64_MIME};
@@ -9,10 +10,9 @@ use serde_json::{Value, json};
 
 use baton_host::config::{EmailConfig, WebhookFormat};
 
-/// Event, and where it comes from.
+/// An event, and where it comes from.
 #[derive(Debug, Serialize)]
 pub(super) struct NotificationMessage<'a> {
-    /// Name of the mesh.
     pub(super) mesh: String,
     /// Server that sends the message.
     pub(super) sender: String,
@@ -35,7 +35,8 @@ impl NotificationMessage<'_> {
     }
 
     fn for_slack(&self) -> Value {
-        // Otherwise the output of a service could alert a whole channel, or end its block.
+        // Otherwise the output of a service could alert a whole channel, or break out of its code
+        // block.
         let escape = |text: &str| {
             text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('`', "'")
         };

@@ -1,9 +1,9 @@
-//! Notifications: sends this node's events to the destinations of its configuration.
+//! Sends this node's events to the configured destinations: webhooks, e-mail addresses and
+//! commands.
 //!
-//! Each destination gets its events in order, unless it keeps failing on one of them. The leader lets one of the nodes with the same destination send each event.
-//!
-//! * `message`: an event as JSON and as an e-mail; `send`, `mail`: one attempt to deliver it; `failure`: how that can fail
-//! * `places`: where a restart goes on
+//! Each destination gets its events in order, unless it keeps failing on one of them. If several
+//! nodes have the same destination, they claim each event from the leader, so that only one of them
+//! sends it.
 
 mod checkpoints;
 mod failure;
@@ -33,28 +33,27 @@ use checkpoints::Checkpoints;
 use failure::{DeliveryError, DeliveryErrorKind};
 use message::NotificationMessage;
 
-/// Pauses between the attempts to send a notification.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
 
-/// Time for which a notification is repeated.
+/// How long a notification is retried before it is dropped.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// Failures of a destination on one notification after which the next ones no longer wait for it.
+/// After this many failures on one notification, later notifications stop waiting for it.
 const IN_ORDER_FAILURES_MAX: usize = 3;
 
-/// Notifications of a destination that are repeated beside later ones.
+/// Notifications per destination that are retried in the background while later ones are sent.
 const BACKGROUND_RETRIES_MAX: usize = 16;
 
-/// Seconds after which an event is no news, as after the return of a server that was off.
+/// Older events are not sent, for example when a server comes back after being off.
 const EVENT_TTL_SECS: u64 = 2 * 3_600;
 
-/// Time in which a daemon that has started finds the events of its absence.
+/// Time after startup in which the daemon detects the events that happened while it was down.
 const CATCH_UP_DURATION: Duration = Duration::from_secs(30);
 
-/// Time to wait for a leader. Then this node sends by itself, and people may get the notification twice.
+/// After this time without a leader, the node sends without a claim, and admins may get the
+/// notification twice.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Pause between two questions to the leader.
 const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Deliveries to one destination since the daemon's start.
@@ -62,7 +61,7 @@ const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct DeliveryStats {
     pub(crate) sent: u64,
     pub(crate) failed: u64,
-    /// Error of the last attempt, until any node has sent that notification.
+    /// Error of the last attempt. Cleared once any node has sent that notification.
     pub(crate) error: Option<String>,
 }
 
@@ -83,12 +82,12 @@ impl Notifier {
         }
     }
 
-    /// Returns the deliveries to each destination.
     pub(crate) fn deliveries(&self) -> MutexGuard<'_, BTreeMap<String, DeliveryStats>> {
         self.deliveries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Names the destinations whose last attempt has failed, each with the error and the command that helps.
+    /// Returns a message, with the command to retry, for each destination whose last attempt
+    /// failed.
     pub(crate) fn failures(&self) -> Vec<String> {
         let describe = |(name, error)| {
             format!("notifications to {name} fail: {error}. To try again: baton notify")
@@ -104,7 +103,7 @@ impl Notifier {
             .collect_map()
     }
 
-    /// Sends events until the node ends.
+    /// Sends events until the node stops.
     pub(crate) async fn run(self, monitor: Monitor) {
         join_all(self.destinations.iter().map(|it| self.run_destination(&monitor, it))).await;
     }
@@ -138,7 +137,8 @@ impl Notifier {
             let next = monitor.events.next(last).await;
             checkpoints.open(next.id);
             let checkpoint = std::mem::replace(&mut last, next.id);
-            // The time of an event comes from the leader's clock. Only a node that catches up may have found an old one.
+            // An event's time comes from the leader's clock. Only a node that is catching up can
+            // have detected an old event.
             let since = if started.elapsed() < CATCH_UP_DURATION {
                 next.event.at
             } else {
@@ -169,8 +169,8 @@ impl Notifier {
         }
     }
 
-    /// Returns `true` once any node has sent the event, or this one has given up. Returns `false` after the destination has failed on
-    /// the event `max_failures` times.
+    /// Returns `true` once any node has sent the event, or this node has given up. Returns `false`
+    /// after the destination has failed on the event `max_failures` times.
     async fn deliver(
         &self,
         monitor: &Monitor,
@@ -194,9 +194,10 @@ impl Notifier {
                     "cannot send a notification"
                 );
                 match kind {
-                    // Until the claim runs out, the other nodes keep the pause, too.
+                    // The claim is kept, so the other nodes also wait until it expires.
                     DeliveryErrorKind::Busy(pause) => sleep(pause.min(DELIVERY_TIMEOUT)).await,
-                    // Another node may get through, for example from an address that the destination allows.
+                    // Another node may get through, for example from an address that the
+                    // destination allows.
                     _ => _ = monitor.claim(NotificationClaim::Failed(id)).await,
                 }
                 failures += usize::from(kind == DeliveryErrorKind::Failed);

@@ -1,4 +1,4 @@
-//! Single attempt to deliver a message.
+//! A single attempt to deliver a notification by webhook, e-mail or command.
 
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use tokio::process::Command;
@@ -11,7 +11,7 @@ use baton_host::config::{NotificationChannel, WebhookFormat};
 use baton_service::command;
 use baton_service::secrets::SecretRedactor;
 
-/// Longest reason of a destination that is shown.
+/// A longer reason from a destination is not shown.
 const REASON_BYTES_MAX: usize = 64;
 
 /// Delivers a message. Dropping the future stops the attempt.
@@ -59,7 +59,8 @@ async fn post_webhook(
     Err(DeliveryError { reason: format!("the server answers with status {status}{reason}"), kind })
 }
 
-/// Returns a reason as Slack gives one, such as `channel_is_archived`. Any other text may repeat the secret address.
+/// Returns the body if it is an error code like Slack's `channel_is_archived`. Any other text could
+/// contain the secret URL.
 fn safe_reason(body: &str) -> Option<&str> {
     let is_word = |text: &&str| text.bytes().all(|it| it.is_ascii_lowercase() || it == b'_');
     Some(body.trim()).filter(|text| (1..=REASON_BYTES_MAX).contains(&text.len())).filter(is_word)

@@ -1,4 +1,4 @@
-//! Check of the balancer beside a node.
+//! Rules for the balancer beside a node.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,11 @@ use baton_api::view::GroupView;
 use baton_host::config::BalancerKind;
 use baton_rollout::legacy_text;
 
-/// Topic of a balancer that cannot be read.
+/// Topic of the problem that a balancer cannot be read.
 pub const UNREADABLE: &str = "unreadable";
 
-/// Leaves one problem for each such balancer: the leader and the self-check both find it. If its site is down too, that has the same fix.
+/// Keeps one problem for each unreadable balancer, because both the leader and the self-check
+/// report it. If the balancer's site is down too, that problem gets the same fix.
 pub fn merge_duplicates(problems: &mut Vec<Problem>) {
     let mut fixes = BTreeMap::new();
     problems.retain(|finding| {
@@ -28,7 +29,7 @@ pub fn merge_duplicates(problems: &mut Vec<Problem>) {
     }
 }
 
-/// Names mistakes in the configuration of a balancer. `baton lb` corrects most of them.
+/// Reports mistakes in the configuration of a balancer. `baton lb` corrects most of them.
 pub fn check(observations: &Observations) -> Vec<Problem> {
     let nodes = observations.health.nodes.iter();
     let problems = nodes.flat_map(|node| node.balancer.iter().map(|it| (node.node.as_str(), it)));
@@ -39,7 +40,8 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
         .collect()
 }
 
-/// Names the lines of a balancer's configuration that work against baton: those that may be what a person wants, or the others.
+/// Reports the lines of a balancer's configuration that work against baton. `may_be_intended`
+/// selects either the lines that an admin may have intended, or all others.
 pub fn config_warnings(
     observations: &Observations,
     may_be_intended: bool,
@@ -56,7 +58,8 @@ pub fn config_warnings(
     })
 }
 
-/// Explains why a server is out of service, if its service is ready and HAProxy's own check has taken it down.
+/// Explains why a server is out of service, if its service is ready and HAProxy's own check has
+/// taken it down.
 pub fn failed_check(group: &GroupView, server: &str, reason: &str) -> Option<Problem> {
     let edit = format!(
         "on {}, correct the check in haproxy.cfg, or remove it. If HAProxy cannot connect, open the service's port on {server}",
@@ -76,7 +79,7 @@ pub fn failed_check(group: &GroupView, server: &str, reason: &str) -> Option<Pro
     })
 }
 
-/// Names the faults that nginx has logged.
+/// Reports the faults that nginx has logged.
 pub fn nginx_faults(observations: &Observations) -> Vec<Problem> {
     let all = observations
         .health
@@ -92,13 +95,13 @@ pub fn nginx_faults(observations: &Observations) -> Vec<Problem> {
     findings.collect()
 }
 
-/// Names the backends whose own HTTP check takes all servers out in a shared failure.
+/// Warns of backends whose own HTTP check would take all servers out in a shared failure.
 pub fn http_checks(observations: &Observations) -> impl Iterator<Item = String> {
     let groups = observations.status.groups.iter().filter(|it| it.has_http_check && it.members > 1);
     groups.map(|GroupView { name, .. }| format!("{name}: HAProxy has an HTTP check of its own. If that fails without the database, HAProxy takes all servers out, although baton would keep them in. baton's agent makes `option httpchk` unnecessary"))
 }
 
-/// Names each server that is the only load balancer of a group, and that a timer reboots.
+/// Reports each server that is a group's only balancer and is rebooted by a timer.
 pub fn reboots(observations: &Observations) -> Vec<Problem> {
     let finding = |node: &String| {
         let outage = observations.status.outage_without(node)?;
@@ -117,7 +120,8 @@ pub fn reboots(observations: &Observations) -> Vec<Problem> {
         .collect()
 }
 
-/// Returns whether the fault only follows from another problem: a daemon that does not run, or a new server that is held back.
+/// Returns whether the fault only follows from another problem: a daemon that does not run, or a
+/// new server that is held back.
 fn is_consequence(observations: &Observations, problem: &BalancerProblem) -> bool {
     match &problem.fault {
         BalancerFault::AgentUnreachable { server, .. } => observations.is_absent(server),

@@ -1,4 +1,5 @@
-//! Check of the connections between the servers. Each server tries to connect to all others.
+//! Rules for the connections between servers. In its self-check, each server tries to connect to
+//! the others.
 
 use super::Observations;
 use baton_api::fix::Fix;
@@ -7,7 +8,7 @@ use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::{LISTED_NAMES_MAX, list_names};
 use baton_base::collect::CollectTree as _;
 
-/// Names servers that do not answer, and ports that are closed, also if only in one direction.
+/// Reports servers that do not respond, and ports that are closed in one or both directions.
 pub fn check(observations: &Observations) -> Vec<Problem> {
     let failed = observations.health.nodes.iter().flat_map(|node| &node.unreachable);
     let names = failed.map(|it| &it.node).chain(&observations.health.silent);
@@ -15,7 +16,8 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
     names.into_iter().map(|name| diagnose(observations, name)).collect()
 }
 
-/// Names the servers that the leader or this one misses at this moment, unless one of the `causes` says why.
+/// Reports the servers that the leader or this node cannot reach at the moment, unless one of the
+/// `causes` explains why.
 pub(super) fn unexplained(observations: &Observations, causes: &[Problem]) -> Vec<Problem> {
     let is_explained = |server: &str| {
         observations.is_expected_absent(server)
@@ -141,7 +143,7 @@ mod tests {
     use super::super::tests::{text, three_servers};
     use super::*;
 
-    /// Three servers, with `failures` as (from, to, failure). Servers in `silent` do not answer.
+    /// Three servers, with `failures` as (from, to, failure). Servers in `silent` do not respond.
     fn problem_texts(failures: &[(&str, &str, DialFailure)], silent: &[&str]) -> Vec<String> {
         let mut observations = three_servers();
         for (from, to, failure) in failures {

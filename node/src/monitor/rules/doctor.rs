@@ -1,4 +1,5 @@
-//! `baton doctor`: the list of problems from fresh self-checks and visits, without the wait for a second look.
+//! The checks of `baton doctor`: it applies the rules to fresh self-checks and site visits, and
+//! does not wait for a second check to confirm a problem.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use baton_api::problems::Problem;
 use baton_api::view::{MeshStatus, SiteView};
 use baton_base::collect::CollectTree as _;
 
-/// Time in which the voters elect a leader, with a margin.
+/// Time that the voters need to elect a leader, with a margin.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Result of `baton doctor`.
@@ -24,31 +25,31 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct DoctorReport {
     /// Whether there is no problem.
     pub well: bool,
-    /// Problems, as `baton status` has them.
+    /// The problems, as `baton status` reports them.
     pub problems: Vec<Problem>,
-    /// The same in words.
+    /// The same problems, rendered as text.
     pub findings: Vec<RenderedProblem>,
-    /// Limits of what baton can see or do here. They are no problems.
+    /// Limits of what baton can see or do here. These are not problems.
     pub advice: Vec<String>,
     /// Front page of each group that has a release, through each of its balancers.
     pub sites: BTreeMap<String, Vec<SiteView>>,
 }
 
-/// Problem in the words for one reader.
+/// A problem, rendered as text for one reader.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RenderedProblem {
     /// Name of the check, for scripts.
     pub check: String,
     /// Server or group that has the problem, if it is a single one.
     pub subject: Option<String>,
-    /// Description.
     pub problem: String,
-    /// Steps that help, one on each line.
+    /// Steps that fix the problem, one per line.
     pub fix: String,
 }
 
 impl RenderedProblem {
-    /// Words a problem. The advice to run `baton doctor` would be none here.
+    /// Renders a problem. The advice to run `baton doctor` is replaced, because the reader is
+    /// already running it.
     pub fn new(problem: &Problem, reader: &ShellContext) -> Self {
         let fixes = problem.fixes.iter().map(|fix| match *fix == Fix::doctor() {
             true => Fix::journal("baton").hint("if that lasts").to_text(reader),
@@ -73,7 +74,6 @@ impl RenderedProblem {
 }
 
 impl DoctorReport {
-    /// Adds problems.
     pub fn add(&mut self, problems: Vec<Problem>, reader: &ShellContext) {
         self.findings.extend(problems.iter().map(|problem| RenderedProblem::new(problem, reader)));
         self.problems.extend(problems);
@@ -82,12 +82,14 @@ impl DoctorReport {
 }
 
 impl Observations {
-    /// Asks the daemon, which asks all others. Takes some seconds if a server does not answer.
+    /// Queries the daemon, which queries all other servers. Takes a few seconds if a server does
+    /// not respond.
     pub async fn collect(client: &ApiClient) -> Result<Self, CommandError> {
         Ok(Self { status: client.status().await?, health: client.health().await? })
     }
 
-    /// Like [`Self::collect`], but gives a majority that answers the time to elect its leader. The advice for a lost quorum would do harm there.
+    /// Like [`Self::collect`], but if a majority responds, waits for it to elect a leader. The
+    /// advice for a lost quorum would do harm in that case.
     async fn collect_after_election(client: &ApiClient) -> Result<Self, CommandError> {
         let until = Instant::now() + ELECTION_TIMEOUT;
         loop {
@@ -104,7 +106,7 @@ impl Observations {
     }
 }
 
-/// Checks this server, and with the help of the others the whole mesh.
+/// Checks this server and, through its daemon, the whole mesh.
 pub async fn diagnose(
     context: &ClientContext,
     reader: &ShellContext,

@@ -1,4 +1,4 @@
-//! Problems of servers that differ from what their groups need.
+//! Rules for servers whose setup differs from what their groups need.
 
 use baton_api::fix::Fix;
 use baton_api::problems::{Problem, ProblemKind};
@@ -27,7 +27,8 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
     problems.collect()
 }
 
-/// Returns the problem of a new server that gets no users, once its lack is known.
+/// Returns the problem of a new server that is held back from traffic, once it is known what the
+/// server is missing.
 pub fn held_back_problem(group: &str, server: &str, missing: &Inconsistency) -> Option<Problem> {
     let fix = match missing {
         Inconsistency::Comparison => return None,

@@ -1,11 +1,13 @@
-//! Problems of `baton follow`: pushes that are not deployed.
+//! Rules for `baton follow`, which deploys each push automatically. They report pushes that are not
+//! being deployed.
 
 use super::Observations;
 use baton_api::fix::Fix;
 use baton_api::health::{FollowerState, LostFollower, follower_unit};
 use baton_api::problems::{Problem, ProblemKind};
 
-/// Names followers that cannot deploy the latest push or release, or have waited for long.
+/// Reports followers that cannot deploy the latest push or release, or that have waited for a long
+/// time.
 pub fn blocked(observations: &Observations) -> Vec<Problem> {
     let problem = |(server, state): (&str, &FollowerState)| {
         let FollowerState { group, obstacle, waits, is_held_up, .. } = state;
@@ -24,7 +26,7 @@ pub fn blocked(observations: &Observations) -> Vec<Problem> {
         .collect()
 }
 
-/// Names followers that do not run, or are gone with their servers.
+/// Reports followers that are not running, or whose server is gone.
 pub fn stopped_or_lost(observations: &Observations) -> Vec<Problem> {
     let stopped = observations
         .health

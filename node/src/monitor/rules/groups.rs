@@ -1,4 +1,4 @@
-//! Problems of groups, as the leader sees them at this moment.
+//! Rules for groups, based on the leader's current view.
 
 use baton_rollout::cluster::health::AlarmKind;
 use baton_rollout::cluster::settings::definition::GroupKind;
@@ -12,7 +12,8 @@ use baton_api::view::{
     first_line, list_names,
 };
 
-/// Share and number of the last minute's requests whose failure is a problem even without an alarm.
+/// Failed requests of the last minute are a problem, even without an alarm, if they reach both this
+/// share and this count.
 const FAILED_SHARE_MIN: f64 = 0.1;
 const FAILED_MIN: u64 = 10;
 
@@ -36,7 +37,8 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
     problems
 }
 
-/// Returns the steps that restart a group. A single server first needs a second slot, or a consent.
+/// Returns the steps that restart a group. A group with a single server first needs a second slot,
+/// or consent to downtime.
 pub fn restart_fixes(group: &GroupView) -> Vec<Fix> {
     let (name, restart) = (&group.name, Fix::restart(&group.name));
     if group.limit.is_some() || group.members != 1 {
@@ -120,13 +122,13 @@ fn server_problems(observations: &Observations, group: &GroupView) -> Vec<Proble
     }) {
         let fixes = servers::service_fixes(observations, server, name);
         problems.push(match group.unavailable.get(server) {
-            // The alarm speaks for all of them, and they still get users.
+            // The alarm covers all these servers, and they still get traffic.
             Some(_) if group.alarms.contains_key(&AlarmKind::SharedFailure) => continue,
             Some(reason) if group.kept_in.contains(server) => ProblemKind::Service
                 .for_group(name, format!("{server} fails its health check, and stays in the balancer as the last server: {reason}"))
                 .on_server(server)
                 .with_fixes(fixes),
-            // The problem of a balancer that cannot be read speaks for them, too.
+            // The problem about the unreadable balancer covers these servers.
             Some(why) if group.front.unread.iter().any(|(_, reason)| reason == why) => continue,
             Some(reason) => balancer::failed_check(group, server, reason).unwrap_or_else(|| {
                 ProblemKind::Service
@@ -134,7 +136,7 @@ fn server_problems(observations: &Observations, group: &GroupView) -> Vec<Proble
                     .on_server(server)
                     .with_fixes(fixes)
             }),
-            // Its self-check says more.
+            // The server's self-check reports this in more detail.
             None if group.version.is_none() || !fixes.is_empty() => continue,
             None => ProblemKind::Service
                 .for_group(name, format!("the new server {server} is not ready yet"))
@@ -170,7 +172,7 @@ fn server_problems(observations: &Observations, group: &GroupView) -> Vec<Proble
             .iter()
             .map(|(server, reason)| worker(&format!("on {server}, {reason}")).on_server(server)),
     );
-    // An older leader has only sentences.
+    // An older leader sends only preformatted messages.
     problems.extend(
         group
             .failed_workers
@@ -251,7 +253,7 @@ fn balancer_problems(observations: &Observations, group: &GroupView) -> Vec<Prob
     problems
 }
 
-/// Names a site that baton 0.5 has written, and the `harm` that it does.
+/// Reports a site that baton 0.5 wrote, and the `harm` that it does.
 pub fn legacy_site_problem(group: &GroupView, harm: &str) -> Option<Problem> {
     let (name, settings, servers) = (&group.name, &group.settings, &group.front.old_sites);
     let options = [

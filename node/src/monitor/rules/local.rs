@@ -1,4 +1,4 @@
-//! Checks of this server alone, which need no daemon.
+//! Checks of this server that work without a daemon: file permissions, and whether the daemon runs.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,14 +18,13 @@ const PRIVATE_FILES: [&str; 6] =
 /// Free space below which the daemon may be unable to write its state.
 pub(super) const FULL_BELOW_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Owner and permissions of a file.
 #[derive(Clone, Copy)]
 struct FilePermissions {
     owner: u32,
     mode: u32,
 }
 
-/// Names files with a wrong owner or wrong permissions, for example from a backup.
+/// Reports files with the wrong owner or mode, for example after a restore from a backup.
 pub fn check(data_dir: &Path) -> Vec<Problem> {
     let access = |path: &Path| {
         let file = std::fs::metadata(path).ok()?;
@@ -56,7 +55,7 @@ fn check_file(directory: FilePermissions, file: FilePermissions, path: &Path) ->
 /// Checks that the daemon runs.
 ///
 /// # Errors
-/// Fails if the caller may not talk to the daemon.
+/// The current user may not connect to the daemon.
 pub fn check_daemon(context: &ClientContext) -> Result<Option<Problem>, CommandError> {
     let Err(error) = UnixStream::connect(&context.socket) else { return Ok(None) };
     if error.kind() == ErrorKind::PermissionDenied {

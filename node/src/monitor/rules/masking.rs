@@ -1,10 +1,12 @@
-//! Problems of which a look at the mesh cannot tell whether they go on.
+//! Decides when a problem that is not observed any more may still exist, because its data is
+//! missing or a worse problem hides it.
 
 use super::Observations;
 use baton_api::problems::{Problem, ProblemKind, Severity};
 
 impl Observations {
-    /// Whether facts for an earlier `finding` are lacking, or one of the `present` findings hides it.
+    /// Whether the data to check the earlier `finding` is missing, or one of the `present` problems
+    /// hides it.
     pub(in crate::monitor) fn is_masked(&self, problem: &Problem, current: &[Problem]) -> bool {
         if problem.servers.iter().any(|server| self.is_absent(server)) {
             return true;
@@ -15,7 +17,7 @@ impl Observations {
             return false;
         };
         match problem.kind {
-            // A service counts as out of use while nothing is known of its balancer.
+            // A service counts as out of use while nothing is known about its balancer.
             ProblemKind::Service => {
                 !group.watchers.is_empty()
                     && group.watchers.iter().all(|server| self.is_absent(server))

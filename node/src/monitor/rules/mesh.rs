@@ -1,4 +1,5 @@
-//! Problems of the mesh as a whole.
+//! Rules for the mesh as a whole: membership, quorum, levels, copied servers and failed
+//! maintenance.
 
 use super::Observations;
 use baton_api::fix::Fix;
@@ -49,7 +50,8 @@ fn quorum(observations: &Observations) -> Option<Problem> {
     let silent = Vec::from_iter(
         status.voters.iter().filter(|name| observations.health.silent.contains(name)),
     );
-    // A lost leader is still named for some seconds. A self-check may be older than the return of its server.
+    // The status still names a lost leader for a few seconds. A self-check may predate the return
+    // of a server.
     if silent.len() <= status.voters_to_spare || status.connected >= status.members {
         let problem = match (&status.leader, &status.silent) {
             (None, _) => "there is no leader, so no permit can be granted",
@@ -65,7 +67,8 @@ fn quorum(observations: &Observations) -> Option<Problem> {
         silent.len(),
         status.voters.len()
     );
-    // Nobody tells a removed server, and `baton recover` would make a second mesh there.
+    // A removed server is not notified, and running `baton recover` on it would create a second
+    // mesh.
     let caution = "if this server was down or cut off, first run baton server list on another server. If this server is not listed there, it was \
         removed: stop its daemon, delete /var/lib/baton, and add it again";
     let starts = silent.iter().map(|name| Fix::start_unit("baton").on(name));

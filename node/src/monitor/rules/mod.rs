@@ -1,8 +1,9 @@
-//! The rules that make the list of problems, from the state of the mesh and the self-check of each server.
+//! The rules that derive the list of problems from the mesh status and the self-check of each
+//! server.
 //!
-//! * `mesh`, [`connections`], `servers`, `groups`, `drift`, `balancer`, `followers`, `sites`: the rules; `files`: those for a server without a daemon
-//! * `obscured`: when the absence of a finding proves nothing
-//! * `remarks`: activities and advice, which are no problems; `examination`: `baton doctor`, which applies the rules to fresh facts
+//! A rule is a function from [`Observations`] to problems. Each submodule holds the rules for one
+//! subject. `remarks` adds the notices that are not problems, and `examination` applies the rules
+//! to fresh data for `baton doctor`.
 
 mod balancer;
 pub mod connections;
@@ -31,7 +32,7 @@ pub use drift::held_back_problem;
 
 type Rule = fn(&Observations) -> Vec<Problem>;
 
-/// Rules whose findings hold at once.
+/// Rules whose problems are reported at once.
 const IMMEDIATE_RULES: [Rule; 10] = [
     mesh::check,
     servers::disks,
@@ -45,7 +46,8 @@ const IMMEDIATE_RULES: [Rule; 10] = [
     groups::check,
 ];
 
-/// Rules that may catch a server in the middle of a change. Their findings need a second look.
+/// Rules that may catch a server in the middle of a change. Their problems are reported only after
+/// a second check confirms them.
 const RULES_NEEDING_CONFIRMATION: [Rule; 10] = [
     servers::stopped_sites,
     drift::check,
@@ -59,9 +61,8 @@ const RULES_NEEDING_CONFIRMATION: [Rule; 10] = [
     sites::check,
 ];
 
-/// State of the mesh that the rules judge.
+/// The input of the rules.
 pub struct Observations {
-    /// State of the mesh.
     pub status: MeshStatus,
     /// Self-checks of the servers.
     pub health: MeshHealth,
@@ -97,13 +98,14 @@ impl Observations {
         status
     }
 
-    /// Whether a server is known to be away for a reason: its maintenance, or a baton that is too old.
+    /// Whether a server is absent for a known reason: it is in maintenance, or its baton is too
+    /// old.
     fn is_expected_absent(&self, server: &str) -> bool {
         self.status.maintenance.iter().any(|work| work.node == server && work.permit.is_some())
             || self.status.level.iter().flat_map(|level| &level.too_old).any(|old| old == server)
     }
 
-    /// Whether nothing new is known of a server.
+    /// Whether there is no current information about a server.
     fn is_absent(&self, server: &str) -> bool {
         self.is_expected_absent(server)
             || self
@@ -114,7 +116,8 @@ impl Observations {
                 .any(|name| name == server)
     }
 
-    /// Returns facts of each server. Those of this one come from the status, which is newer than its self-check.
+    /// Yields the items of each server with its name. This server's items, `local`, come from the
+    /// status, which is newer than its self-check.
     fn per_server<'a, T>(
         &'a self,
         local: &'a [T],
@@ -127,7 +130,8 @@ impl Observations {
         local.iter().map(move |fact| (here, fact)).chain(others)
     }
 
-    /// Returns the addresses that a server has of the same family, if it says that `address` is not among them.
+    /// If a server reports that it does not have `address`, returns its addresses of the same
+    /// family.
     fn actual_addresses(&self, server: &str, address: IpAddr) -> Option<String> {
         let local = &self.health.nodes.iter().find(|it| it.node == server)?.addresses;
         let others =
@@ -136,7 +140,8 @@ impl Observations {
         (!local.contains(&address) && !others.is_empty()).then(|| others.join(" and "))
     }
 
-    /// Returns the commands that open ports of a server, whose address is `at`, to the servers `from` and to nobody else.
+    /// Returns the commands that open `ports` on `server`, whose address is `at`, to the servers in
+    /// `from` only.
     fn firewall_fixes(
         &self,
         server: &str,
@@ -151,11 +156,11 @@ impl Observations {
         let rule = |name: &&str| {
             let local =
                 self.health.nodes.iter().filter(|it| it.node == *name).flat_map(|it| &it.addresses);
-            // A machine sends from the address that is nearest to the other one.
+            // A machine sends from the address that is closest to the target.
             let distance = |ip: &&IpAddr| {
                 at.map(|at| (is_private(**ip) != is_private(at), bits(**ip) ^ bits(at)))
             };
-            // Behind NAT, it does not know from which address it reaches a public one.
+            // Behind NAT, a machine does not know from which address it reaches a public one.
             let is_possible_source = |ip: &&IpAddr| {
                 !ip.is_loopback() && at.is_none_or(|at| is_private(at) || !is_private(**ip))
             };
@@ -167,7 +172,7 @@ impl Observations {
     }
 }
 
-/// Status whose notices follow from the rules here.
+/// Extends `MeshStatus` with the problems and notices that these rules derive.
 pub trait WithNotices {
     /// Computes the problems and the notices from the other fields alone.
     #[must_use]
@@ -188,7 +193,7 @@ mod tests {
 
     use super::*;
 
-    /// Three servers on which all is well.
+    /// Three healthy servers.
     pub fn three_servers() -> Observations {
         let names = ["lb1", "web1", "web2"];
         let status = json!({
@@ -202,7 +207,7 @@ mod tests {
         }
     }
 
-    /// Returns a finding as `baton doctor` prints it on a server.
+    /// Returns a problem as `baton doctor` prints it on a server.
     pub fn text(problem: &Problem) -> String {
         RenderedProblem::new(problem, &ShellContext::default()).to_text()
     }

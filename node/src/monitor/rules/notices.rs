@@ -1,4 +1,4 @@
-//! Notices that are no problems: what is under way, and what a person should know.
+//! Notices in the status that are not problems: activities in progress, and advice for admins.
 
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text::shorten;
@@ -193,7 +193,7 @@ impl Notices {
         let mut open = Vec::from_iter(
             status.maintenance.iter().filter(|work| work.state != MaintenanceState::Failed),
         );
-        // Many servers wait for the same turn.
+        // Many servers may wait for the same reason, so they share one notice.
         while let Some(first) = open.first().copied() {
             let is_similar = |work: &mut &baton_api::view::MaintenanceView| {
                 work.id == first.id

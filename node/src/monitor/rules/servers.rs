@@ -1,4 +1,4 @@
-//! Checks of single servers, by what each says of itself.
+//! Rules for individual servers, based on each server's self-check.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,18 @@ use baton_api::health::{Disk, NodeHealth, ServiceProblem, VariablesProblem, Vari
 use baton_api::problems::{Problem, ProblemKind, Severity};
 use baton_api::view::{RolloutPlan, ServiceState, format_bytes};
 
-/// Free space below which a disk is nearly full. A release with its unpacked files often needs that much.
+/// Free space below which a disk is nearly full. A release with its unpacked files often needs that
+/// much.
 const DISK_FREE_MIN: u64 = 1 << 30;
 
-/// Number of free inodes below which a disk runs out of them. Few releases have fewer files.
+/// Number of free inodes below which a disk is about to run out. Few releases have fewer files than
+/// this.
 const INODES_FREE_MIN: u64 = 1_000;
 
-/// Accepted difference between two clocks. The answers of the servers take up to a second to arrive.
+/// Tolerated difference between two clocks. The servers' responses take up to a second to arrive.
 const CLOCK_DIFFERENCE_MAX_MS: u64 = 5_000;
 
-/// Names servers whose clock differs from the median. Tokens and releases expire by these clocks.
+/// Reports servers whose clock differs from the median. Tokens and releases expire by these clocks.
 pub fn clocks(observations: &Observations) -> Vec<Problem> {
     let nodes = &observations.health.nodes;
     let mut clocks: Vec<_> = nodes.iter().map(|node| node.clock_ahead_ms).collect();
@@ -38,10 +40,10 @@ pub fn clocks(observations: &Observations) -> Vec<Problem> {
     nodes.iter().filter_map(finding).collect()
 }
 
-/// Names disks that are full, or nearly so.
+/// Reports disks that are full or nearly full.
 pub fn disks(observations: &Observations) -> Vec<Problem> {
     let of_server = |node: &NodeHealth| {
-        // An older daemon tells only of one disk, and not its size.
+        // An older daemon reports only one disk, without its size.
         let only = node.disk_free_bytes.filter(|_| node.disks.is_empty()).map(|free_bytes| Disk {
             path: "/".to_owned(),
             has_data: true,
@@ -94,7 +96,7 @@ fn disk_problem(server: &str, disk: &Disk) -> Option<Problem> {
     )
 }
 
-/// Names releases for which no server has delivered sound files.
+/// Reports damaged releases for which no server has delivered intact files.
 pub fn damaged_releases(observations: &Observations) -> Vec<Problem> {
     let mut problems = Vec::new();
     for NodeHealth { node, damaged_releases, .. } in &observations.health.nodes {
@@ -109,7 +111,7 @@ pub fn damaged_releases(observations: &Observations) -> Vec<Problem> {
     problems
 }
 
-/// Names files that the scrub has not repaired, because they may be edits.
+/// Reports files that the scrub has not repaired, because the difference may be a deliberate edit.
 pub fn differing_files(observations: &Observations) -> Vec<Problem> {
     let mut problems = Vec::new();
     for NodeHealth { node, differing_files, .. } in &observations.health.nodes {
@@ -130,7 +132,7 @@ pub fn differing_files(observations: &Observations) -> Vec<Problem> {
     problems
 }
 
-/// Names servers that fail to send notifications.
+/// Reports servers that fail to send notifications.
 pub fn notifications(observations: &Observations) -> Vec<Problem> {
     let mut problems = Vec::new();
     for NodeHealth { node, notification_errors, undelivered, .. } in &observations.health.nodes {
@@ -140,14 +142,14 @@ pub fn notifications(observations: &Observations) -> Vec<Problem> {
                 .with_topic(destination)
                 .with_fix(Fix::notify().on(node).hint("to try again"))
         }));
-        // An older daemon has only sentences.
+        // An older daemon sends only preformatted messages.
         let messages = undelivered.iter().filter(|_| notification_errors.is_empty());
         problems.extend(messages.map(|text| ProblemKind::Notifications.for_server(node, text)));
     }
     problems
 }
 
-/// Names servers that may not take part in a group of their configuration.
+/// Reports servers that are not allowed to join a group in their configuration.
 pub fn refused_groups(observations: &Observations) -> Vec<Problem> {
     let all =
         observations.per_server(&observations.status.refused_groups, |node| &node.refused_groups);
@@ -168,7 +170,7 @@ pub fn refused_groups(observations: &Observations) -> Vec<Problem> {
     all.map(finding).collect()
 }
 
-/// Names lines of variables that a service does not get, or that keep it from starting.
+/// Reports variable definitions that a service does not receive, or that keep it from starting.
 pub fn variables(observations: &Observations) -> Vec<Problem> {
     let finding = |(node, group, problem): (&String, &GroupName, &VariablesProblem)| {
         let restart =
@@ -187,14 +189,14 @@ pub fn variables(observations: &Observations) -> Vec<Problem> {
         .collect()
 }
 
-/// Names lines of variables that may be meant otherwise than they are read.
+/// Lists variable definitions that may be parsed differently than intended.
 pub fn unclear_variables(observations: &Observations) -> Vec<String> {
     let unclear = variables_problems(observations)
         .filter(|(.., it)| it.gravity == VariablesSeverity::Unclear);
     RolloutPlan::group_by_text(unclear.map(|(node, _, problem)| (node, &problem.text)))
 }
 
-/// Recommends a sign-in where the web page needs none.
+/// Recommends a sign-in for servers whose web page has none.
 pub fn unprotected_web_pages(observations: &Observations) -> Option<String> {
     let open = Vec::from_iter(
         observations.health.nodes.iter().filter(|it| it.has_open_page).map(|it| it.node.as_str()),
@@ -219,7 +221,7 @@ fn variables_problems(
     groups.flat_map(|(node, (group, problems))| problems.iter().map(move |it| (node, group, it)))
 }
 
-/// Names the versions of baton, if there are several.
+/// Reports the versions of baton, if the servers run different ones.
 pub fn versions(observations: &Observations) -> Vec<Problem> {
     let mut servers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for node in &observations.health.nodes {
@@ -238,7 +240,8 @@ pub fn versions(observations: &Observations) -> Vec<Problem> {
     )
 }
 
-/// Names services that are not ready, and of which the leader tells no reason: those of new servers, or all if there is no leader.
+/// Reports unready services for which the leader gives no reason: those on new servers, or all of
+/// them if there is no leader.
 pub fn services(observations: &Observations) -> Vec<Problem> {
     let finding = |node: &str, service: &ServiceProblem| {
         let ServiceProblem { group, reason, was_ready, .. } = service;
@@ -267,7 +270,8 @@ pub fn services(observations: &Observations) -> Vec<Problem> {
     nodes.flat_map(|node| node.services.iter().filter_map(|it| finding(&node.node, it))).collect()
 }
 
-/// Names servers whose nginx does not serve a group's files. On a balancer, the check of the balancer names that.
+/// Reports servers whose nginx does not serve a group's files. For a balancer, the balancer rules
+/// report that.
 pub fn stopped_sites(observations: &Observations) -> Vec<Problem> {
     let stopped = observations
         .health
@@ -293,7 +297,7 @@ pub fn stopped_sites(observations: &Observations) -> Vec<Problem> {
     problems.collect()
 }
 
-/// Returns the steps for a service that its own server has found not to be ready.
+/// Returns the fixes for a service that its server reports as not ready.
 pub fn service_fixes(observations: &Observations, server: &str, group: &str) -> Vec<Fix> {
     let local = observations
         .health
@@ -319,7 +323,7 @@ mod tests {
     #[test]
     fn wrong_clock_is_reported_even_if_it_is_the_local_one() {
         let mut observations = three_servers();
-        // The second server asked, and is an hour behind the two others.
+        // The second server has sent the query, and is an hour behind the two others.
         observations.health.nodes[0].clock_ahead_ms = 3_600_000;
         observations.health.nodes[2].clock_ahead_ms = 3_600_900;
         let problems = clocks(&observations);

@@ -1,4 +1,4 @@
-//! Problems that the visit of a real site has found.
+//! Rules for the results of visiting each group's live site.
 
 use baton_rollout::monitor::problems::UsualStatus;
 
@@ -16,7 +16,7 @@ pub fn check(observations: &Observations) -> Vec<Problem> {
     records.flat_map(|(group, record)| check_group(group, record)).collect()
 }
 
-/// Judges the visit through each balancer of a group.
+/// Evaluates the visit through each balancer of a group.
 pub fn check_group(group: &GroupView, record: &SiteRecord) -> Vec<Problem> {
     let usual = UsualStatus(record.usual_status.filter(|_| record.version == group.version));
     let finding = |view: &SiteView| {

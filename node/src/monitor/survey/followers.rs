@@ -1,4 +1,5 @@
-//! Memory of which server follows a source for each group. Only that server has the unit, so it would vanish unnoticed with it.
+//! Remembers which server follows a source for each group. Only that server has the follower's
+//! unit, so the follower would otherwise vanish unnoticed with the server.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ struct FollowerRecord {
 }
 
 impl Followers {
-    /// Learns from new self-checks.
+    /// Updates the records from new self-checks.
     pub(super) async fn update(
         &mut self,
         handle: &NodeHandle,

@@ -1,7 +1,9 @@
-//! Survey: the facts behind the list of problems. The leader renews them, and the others copy them, so that the next leader goes on
-//! where this one was. Nothing of it is in the log: without a leader, each node surveys the servers that it reaches.
+//! The survey holds the data behind the list of problems: the self-checks of all servers, and the
+//! results of site visits.
 //!
-//! * `rounds`: the loop; `sites`: when a site is visited; `followers`: who has followed what; `news`: events of lasting changes
+//! The leader refreshes the survey in rounds. The other nodes copy it, so that the next leader can
+//! continue from it. The survey is not in the log: without a leader, each node surveys the servers
+//! that it can reach.
 
 mod followers;
 mod problem_events;
@@ -31,12 +33,12 @@ pub(super) struct Survey {
     pub(super) health: MeshHealth,
     sites: BTreeMap<String, SiteRecord>,
     followers: followers::Followers,
-    /// Setup of each server, which a person needs after its death.
+    /// The local setup of each server, which an admin needs to replace a dead server.
     local_setups: BTreeMap<String, LocalSetup>,
     tracker: ProblemTracker<Problem>,
-    /// Latest events. Each node adds those that it lacks to its own.
+    /// The latest problem events. Each node adds the ones that it lacks to its event log.
     news: Vec<MonitorEvent>,
-    /// Whether this goes back to a survey of a leader.
+    /// Whether this survey derives from one that a leader made.
     is_established: bool,
 }
 
@@ -45,7 +47,7 @@ impl Survey {
         data_dir.join(EVENTS_DIRECTORY).join("survey.json")
     }
 
-    /// Reads what has outlasted a restart. Without it, problems are announced again.
+    /// Loads the survey that was stored before a restart. Without it, problems are announced again.
     pub(super) fn load(data_dir: &Path) -> Self {
         let read = std::fs::read(Self::file(data_dir))
             .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
@@ -57,21 +59,22 @@ impl Survey {
         })
     }
 
-    /// Returns the content of the file. Self-checks and visits would be no evidence after a restart.
+    /// Omits self-checks and visits, because they would be outdated after a restart.
     fn encode_for_disk(&self) -> Vec<u8> {
         let mut stored = Self { health: MeshHealth::default(), ..self.clone() };
         stored.sites.values_mut().for_each(|site| site.views.clear());
         serde_json::to_vec(&stored).unwrap_or_default()
     }
 
-    /// Returns the events that an `earlier` survey did not have. To a new node, what happened before its time is no news.
+    /// Returns the events that an `earlier` survey did not have. A new node gets none, because they
+    /// happened before it joined.
     fn events_since(&self, earlier: &Self) -> Vec<MonitorEvent> {
         let is_new =
             |event: &&MonitorEvent| earlier.is_established && !earlier.news.contains(event);
         self.news.iter().filter(is_new).cloned().collect()
     }
 
-    /// Takes the setups from the self-checks. A silent server keeps its last one.
+    /// Copies the local setups from the self-checks. An unreachable server keeps its last one.
     fn update_local_setups(&mut self, members: &[String]) {
         self.local_setups.extend(
             self.health

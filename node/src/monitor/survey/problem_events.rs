@@ -1,4 +1,4 @@
-//! Events for the lasting changes in the list of problems.
+//! Creates events when a confirmed problem starts or ends.
 
 use baton_base::time::UnixTime;
 use baton_rollout::monitor::event::{EventKind, MonitorEvent};
@@ -7,7 +7,7 @@ use baton_rollout::monitor::problems::ProblemChanges;
 use baton_api::fix::ShellContext;
 use baton_api::problems::{EventPolicy, Problem};
 
-/// Events that wait for the other nodes, and the seconds for which each does.
+/// How many events the survey keeps for the other nodes to copy, and for how long.
 const EVENTS_MAX: usize = 64;
 const EVENT_RETENTION_SECS: u64 = 600;
 
@@ -35,7 +35,7 @@ pub(super) fn add(
     events.drain(..events.len().saturating_sub(EVENTS_MAX));
 }
 
-/// Returns the event for a change. The key of an end has the same occasion as that of its beginning.
+/// The events for the start and the end of a problem have the same occasion in their keys.
 fn event(kind: EventKind, problem: Problem, now: UnixTime) -> MonitorEvent {
     let occasion = format!(
         "{}/{:.16}/{}",

@@ -1,4 +1,4 @@
-//! Loop that renews the survey, or copies the leader's.
+//! The loop that refreshes the survey, or copies it from the leader.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -17,15 +17,16 @@ use baton_api::view::{self, MeshStatus};
 use baton_host::clock;
 use baton_host::store::write_atomically;
 
-/// Pause between two rounds: while the mesh changes, and otherwise.
+/// A round can run at every tick while the mesh changes, and otherwise runs at the longer interval.
 const TICK_INTERVAL: Duration = Duration::from_secs(2);
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Pause between two self-checks of a mesh without problems, and between two in which each server connects to all others.
+/// How often a mesh without problems runs self-checks, and how often each server connects to all
+/// others in them.
 const SELF_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const DIAL_ALL_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Times of the last work.
+/// When each part of the survey last ran.
 #[derive(Default)]
 struct SurveySchedule {
     started_at: Option<Instant>,
@@ -41,7 +42,6 @@ pub(super) fn is_due(last: Option<Instant>, interval: Duration) -> bool {
     last.is_none_or(|at| at.elapsed() >= interval)
 }
 
-/// Runs until the node ends.
 pub(in crate::monitor) async fn run(monitor: Monitor) {
     let (mut schedule, mut stored) =
         (SurveySchedule::default(), monitor.state.survey.borrow().encode_for_disk());
@@ -57,7 +57,7 @@ pub(in crate::monitor) async fn run(monitor: Monitor) {
             leads && monitor.state.is_survey_requested.swap(false, Ordering::Relaxed);
         let is_early = is_requested
             || (leads && (state != schedule.state || schedule.visits.awaits_response()));
-        // Thousands of nodes must not ask the leader in vain.
+        // Keep thousands of nodes from querying the leader for a survey that they do not use.
         if !(takes_part || monitor.events.has_listener())
             || !(is_early || is_due(schedule.started_at, ROUND_INTERVAL))
         {
@@ -104,7 +104,7 @@ async fn status(monitor: &Monitor) -> Option<MeshStatus> {
 }
 
 impl SurveySchedule {
-    /// Renews the facts that are due. Only a node that `leads` knows enough to announce a change.
+    /// Refreshes the data that is due. Only the leader knows enough to announce a change.
     async fn refresh(&mut self, monitor: &Monitor, leads: bool) -> Option<Survey> {
         let mut survey = monitor.state.survey.borrow().clone();
         survey.is_established |= leads;

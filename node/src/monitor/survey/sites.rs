@@ -1,4 +1,4 @@
-//! Regular visits of the real sites.
+//! Schedules and runs the periodic visits of each group's live site.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -25,7 +25,7 @@ struct VisitSchedule {
     streak: VisitStreak,
 }
 
-/// Facts of a group after whose change its site may answer differently.
+/// Properties of a group whose change may change how its site responds.
 #[derive(Default, PartialEq)]
 struct SiteInputs {
     last_rollout_ended_at: Option<u64>,
@@ -35,7 +35,7 @@ struct SiteInputs {
 }
 
 impl SiteVisitScheduler {
-    /// Follows the changes of the groups, and returns whether there were any.
+    /// Updates the schedules from the status, and returns whether any group has changed.
     pub(super) fn update(&mut self, status: &MeshStatus) -> bool {
         let (mut earlier, mut has_changed) = (std::mem::take(&mut self.0), false);
         for group in status
@@ -54,7 +54,8 @@ impl SiteVisitScheduler {
             };
             let mut schedule = earlier.remove(&group.name).unwrap_or_default();
             if schedule.inputs != inputs {
-                // A rollout has its own visits, so the regular one waits for its end, or for two pauses.
+                // A rollout makes its own visits, so the periodic visit waits until it ends, or for
+                // two intervals.
                 let has_rollout_started = schedule.inputs.last_rollout_ended_at.is_some()
                     && inputs.last_rollout_ended_at.is_none();
                 (schedule.inputs, schedule.visited_at) = (
@@ -71,19 +72,18 @@ impl SiteVisitScheduler {
         has_changed
     }
 
-    /// Makes all visits due that were not just made.
+    /// Makes all visits due, except those that have just run.
     pub(super) fn expedite(&mut self) {
         for schedule in self.0.values_mut() {
             schedule.visited_at.take_if(|at| at.elapsed() >= schedule.streak.next_delay(true));
         }
     }
 
-    /// Whether a balancer is expected to answer in a moment, as after the start of its daemon.
+    /// Whether a balancer is expected to respond shortly, for example after its daemon has started.
     pub(super) fn awaits_response(&self) -> bool {
         self.0.values().any(|schedule| schedule.streak.next_delay(false).is_zero())
     }
 
-    /// Makes the visits that are due.
     pub(super) async fn run_due(
         &mut self,
         node: &NodeHandle,
@@ -112,7 +112,8 @@ impl SiteVisitScheduler {
         }
         for (group, views) in join_all(visits).await {
             let record = survey.sites.entry(group.name.clone()).or_default();
-            // A deployment does not make an earlier refusal usual.
+            // If the site already rejected requests, a deployment must not turn that status into
+            // the usual one.
             let was_rejected = record
                 .views
                 .iter()

@@ -1,4 +1,4 @@
-//! Calls that find the server which builds for a group, and reach it.
+//! Handlers that find a group's build server, and forward calls to it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,10 +17,11 @@ use baton_api::build_job::{BuildMessage, BuilderView};
 use baton_api::error::ApiError;
 use baton_service::systemd;
 
-/// Size of a call, which travels to the builder as one message.
+/// A call must fit into one message to the builder.
 const CALL_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX * 3 / 4;
 
-/// Timeout for the builder's answer, and for this node to have applied as much of the log.
+/// How long to wait for the builder's response, and then for this node to apply as much of the log
+/// as the builder has.
 const BUILDER_TIMEOUT: Duration = Duration::from_secs(20);
 const LOG_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -62,7 +63,7 @@ pub(crate) async fn find_builder(
     Ok(Json(found))
 }
 
-/// Passes a call on to the builder, which may be this server. The builder checks the key.
+/// Forwards a call to the builder, which may be this server. The builder checks the key.
 pub(crate) async fn call_builder(
     State(node): NodeExtractor,
     Path(group): Path<String>,
@@ -85,7 +86,7 @@ pub(crate) async fn call_builder(
                 "the server that builds for {group} has an older baton: baton upgrade"
             ))
         })?;
-    // The answer may name a new release, which the command then deploys through this server.
+    // The response may name a new release, which the client then deploys through this server.
     let mut local_applied = node.applied.clone();
     let _ = tokio::time::timeout(
         LOG_CATCH_UP_TIMEOUT,
@@ -95,8 +96,8 @@ pub(crate) async fn call_builder(
     Ok(Json(response))
 }
 
-/// Returns the directory at which releases for a group are built. It is that of the service, because builds write their own path
-/// into files, such as those of a virtual environment.
+/// Returns the directory in which a group's releases are built. It is the service's directory,
+/// because builds write their own path into files, such as those of a virtual environment.
 pub(crate) async fn build_directory(
     State(node): NodeExtractor,
     Path(group): Path<String>,

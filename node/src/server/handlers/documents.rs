@@ -1,4 +1,4 @@
-//! Calls about the document of a group.
+//! Handlers that show and replace a group's document, which holds its whole configuration.
 
 use std::time::{Duration, Instant};
 
@@ -18,10 +18,10 @@ use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
 use crate::driver::NodeHandle;
 use crate::monitor::definition_preflight::DefinitionPreflightQuery;
 
-/// Time for a daemon that has just started to get the log.
+/// How long a daemon that has just started may take to catch up with the log.
 const LOG_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time in which a daemon answers again that its preparation has just reloaded.
+/// How long a daemon may take to respond again after provisioning has reloaded it.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(crate) async fn show(
@@ -63,7 +63,7 @@ pub(crate) async fn replace(
             commands.iter().try_for_each(|command| node_state.check_may_submit(command))?;
         }
         cluster.check_change(&replacement)?;
-        // A silent server must not hold up a change of the policy.
+        // An unreachable server must not delay a change that affects only the policy.
         let is_policy =
             before.differences(&document).iter().all(|change| change.key.starts_with("policy."));
         let needs_preflight = dry_run
@@ -76,7 +76,7 @@ pub(crate) async fn replace(
             .chain(&replacement.definition.servers | &replacement.definition.balancers)
             .filter(|_| needs_preflight)
             .collect_set();
-        // An older baton never answers.
+        // An older baton never responds to this query.
         let retry_timeout = if cluster.level() >= Level::SIXTH && !is_policy {
             RELOAD_TIMEOUT
         } else {
@@ -102,7 +102,7 @@ pub(crate) async fn replace(
     Ok(Json(preview))
 }
 
-/// A comparison with an old state of the log could miss a change.
+/// A comparison with an outdated log could miss a change.
 async fn wait_for_current_log(node: &NodeHandle) -> Result<(), ApiError> {
     let started = Instant::now();
     while !inspect(node, |node_state, _| node_state.agent().has_current_log()).await?.0 {

@@ -1,4 +1,4 @@
-//! Events of the mesh, as a list and as a stream that a client can resume.
+//! Handlers for the mesh's events, as a list and as a stream that a client can resume.
 
 use axum::Json;
 use axum::extract::State;
@@ -12,7 +12,7 @@ use baton_api::error::ApiError;
 use baton_api::monitoring::{EventId, NumberedEvent};
 use baton_api::request::EventsQuery;
 
-/// Answer that never ends.
+/// An endless response of server-sent events.
 pub(crate) struct EventStream(Response);
 
 impl IntoResponse for EventStream {
@@ -29,7 +29,7 @@ pub(crate) async fn list(
     Json(monitor.events.after(query.after.unwrap_or_default()))
 }
 
-/// Sends the events after the one that the client names, or those from now on.
+/// Streams the events after the one that the client names. Without one, streams only new events.
 pub(crate) async fn stream(
     State(monitor): MonitorExtractor,
     Query(query): Query<EventsQuery>,
@@ -37,7 +37,8 @@ pub(crate) async fn stream(
 ) -> Result<EventStream, ApiError> {
     let log = monitor.events;
     log.register_listener();
-    // A browser that reconnects repeats the first address, so the header wins.
+    // A browser that reconnects repeats its original URL, so the header takes precedence over the
+    // query.
     let resumed =
         headers.get("last-event-id").map(|id| parse_param(id.to_str().unwrap_or_default()));
     let last = resumed.transpose()?.map(EventId).or(query.after).unwrap_or_else(|| log.last_id());

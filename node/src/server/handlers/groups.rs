@@ -1,4 +1,4 @@
-//! Calls about a group and its service.
+//! Handlers for a group and its service.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -61,7 +61,8 @@ pub(crate) async fn remove(
     Body(body): Body<AdminRequest>,
 ) -> Reply<Accepted> {
     let group: GroupName = parse_param(&group)?;
-    // An adopted unit would run on with a release that nobody can replace or give back.
+    // An adopted unit would keep running a release that nobody can replace, and could not be given
+    // back.
     let health = monitor.check_health().await;
     if let Some(server) = health.nodes.iter().find(|it| it.adopted.contains(&group)) {
         return Err(ApiError::refused(format!(

@@ -1,4 +1,4 @@
-//! Calls about members, their keys and their maintenance.
+//! Handlers for members, their keys and their maintenance.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -65,7 +65,7 @@ pub(crate) async fn take_over(
     submit(&node, Operation::TakeOver { takeover, as_is, person }).await
 }
 
-/// Returns all maintenance, as the leader sees it.
+/// Lists all maintenance, from the leader's view if it is available.
 pub(crate) async fn maintenance(State(node): NodeExtractor) -> Reply<Vec<view::MaintenanceView>> {
     match node.query_leader(&LeaderQuery::Maintenance).await {
         Some(views) => Ok(Json(views)),
@@ -82,7 +82,8 @@ pub(crate) async fn maintain(
     submit(&node, Operation::Maintain { node: server, work, person, reboots, kind }).await
 }
 
-/// Raises the level of the mesh. What the leader would refuse is refused here at once, and not after the time limit of a request.
+/// Raises the level of the mesh. A request that the leader would reject is rejected here at once,
+/// instead of after the request's timeout.
 pub(crate) async fn raise_level(
     State(monitor): MonitorExtractor,
     Body(body): Body<AdminRequest>,

@@ -1,4 +1,4 @@
-//! Handlers of the API, and what they share.
+//! The API's request handlers, and the extractors and helpers that they share.
 
 pub(crate) mod builds;
 pub(crate) mod documents;
@@ -27,7 +27,7 @@ pub(crate) type NodeExtractor = State<NodeHandle>;
 pub(crate) type MonitorExtractor = State<Monitor>;
 pub(crate) type Reply<T> = Result<Json<T>, ApiError>;
 
-/// JSON body of a request. Errors in it are reported as a [`ApiError`].
+/// JSON body of a request. Parse errors are returned as a [`ApiError`].
 #[derive(FromRequest)]
 #[from_request(via(Json), rejection(ApiError))]
 pub(crate) struct Body<T>(pub(crate) T);
@@ -37,6 +37,7 @@ pub(crate) struct Body<T>(pub(crate) T);
 #[from_request(via(axum::extract::Query), rejection(ApiError))]
 pub(crate) struct Query<T>(pub(crate) T);
 
+/// Runs `view` on the node's state, and returns its result as JSON.
 pub(crate) async fn inspect<T: Send + 'static>(
     node: &NodeHandle,
     view: impl FnOnce(&baton_protocol::node::Node, Instant) -> T + Send + 'static,
@@ -48,6 +49,7 @@ pub(crate) fn parse_param<T: std::str::FromStr<Err: ToString>>(text: &str) -> Re
     text.parse().map_err(|error: T::Err| ApiError::refused(error.to_string()))
 }
 
+/// Submits an operation, and waits until it is in the log.
 pub(crate) async fn submit(node: &NodeHandle, operation: Operation) -> Reply<Accepted> {
     let mut accepted = Accepted::default();
     match node.submit(operation).await? {

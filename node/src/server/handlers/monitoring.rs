@@ -1,4 +1,4 @@
-//! Calls for the web page and for notifications.
+//! Handlers that create sign-in links for the web page, and send test notifications.
 
 use axum::Json;
 use axum::extract::State;

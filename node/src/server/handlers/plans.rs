@@ -1,4 +1,4 @@
-//! Calls that preview a rollout.
+//! Handlers that build a plan: the preview of a rollout, with its warnings and blockers.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,10 +21,10 @@ use baton_host::store::ReleaseFile;
 use baton_service::preflight::PreflightRequirements;
 use baton_source::definition;
 
-/// Time for an election and the first reports of the servers.
+/// Allows for an election and the first reports of the servers.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pause before a provisional plan is made again.
+/// Delay before a provisional plan is computed again.
 const REPLAN_DELAY: Duration = Duration::from_millis(250);
 
 pub(crate) async fn plan(
@@ -86,8 +86,10 @@ pub(crate) async fn unmet_requirements(
     ))
 }
 
-/// Returns the plan for a release. Right after a restart of daemons or an election, it would name obstacles that are about to
-/// vanish, so the mesh gets time to settle. `files` is the directory of a new release.
+/// Returns the plan for a release. `files` is the directory of a new release.
+///
+/// Right after an election or a restart of daemons, the plan would list blockers that are about to
+/// disappear, so this waits for the mesh to settle.
 pub(crate) async fn build_plan(
     node: &NodeHandle,
     group: GroupName,
@@ -117,8 +119,9 @@ pub(crate) async fn build_plan(
     }
 }
 
-/// Returns the warning about a release that was built with other variables. This node compares them, and not the leader: the answer
-/// would let any server try out the values of other groups.
+/// Returns a warning if the release was built with different variables. This node compares them
+/// instead of the leader, because the leader's responses would let any server guess the values of
+/// other groups.
 async fn variable_mismatch_warning(
     node: &NodeHandle,
     group: GroupName,
@@ -135,7 +138,8 @@ async fn variable_mismatch_warning(
     Ok(warning.await?.0)
 }
 
-/// Returns whether a release has no process, and what it needs. The log does not say that, so only a node with the release's files knows it.
+/// Returns a release's traits, such as whether it has a process, and its requirements. The log does
+/// not have these, so only a node with the release's files knows them.
 async fn read_release_properties(
     node: &NodeHandle,
     group: GroupName,
@@ -168,7 +172,7 @@ async fn read_release_properties(
         };
         let manifest = store.manifest(release).ok()?;
         let spec = manifest.service()?;
-        // Nothing may bar the way back to a release that has served.
+        // Requirements must never block a rollback to a release that has already served.
         let tree = store.tree(release).ok().filter(|_| !has_served);
         Some((
             Some(view::ReleaseTraits::from_spec(spec)),
@@ -180,7 +184,7 @@ async fn read_release_properties(
     Ok((traits, requirements))
 }
 
-/// Returns the plan of the leader, or that of this node if no other node leads.
+/// Returns the leader's plan, or this node's if no other node is the leader.
 async fn current_plan(
     node: &NodeHandle,
     group: GroupName,
@@ -198,7 +202,8 @@ async fn current_plan(
     plan.await?.0.map_err(ApiError::refused)
 }
 
-/// Returns the service and the tasks of the release that a directory or a release file would give.
+/// Returns the service and the tasks of the release that a directory or a release file would
+/// produce.
 fn inspect_source(
     source: &Path,
     service: Option<ServiceName>,

@@ -1,4 +1,4 @@
-//! Calls that make releases.
+//! Handlers that create releases, and report the progress of packing.
 
 use std::path::PathBuf;
 
@@ -45,7 +45,7 @@ pub(crate) async fn seed_and_register(
         let header = seeded.header.header().map_err(ApiError::refused)?;
         attempts -= 1;
         match node.submit(Operation::Register { header: seeded.header.clone() }).await {
-            // Another server has chosen the same second.
+            // Another server has derived the same version from the time, in the same second.
             Err(OperationError::Refused(reason))
                 if attempts > 0 && reason.contains(VERSION_TAKEN) => {}
             registered => break (seeded, header, registered),

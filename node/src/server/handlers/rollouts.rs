@@ -1,4 +1,4 @@
-//! Calls that start, show and steer rollouts.
+//! Handlers that start, show and control rollouts.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -20,7 +20,7 @@ use baton_api::request::{
 };
 use baton_api::{LeaderQuery, view};
 
-/// Times that a rollout is ordered while its group keeps changing.
+/// How often a rollout is submitted while its group keeps changing.
 const START_ATTEMPTS_MAX: usize = 4;
 
 pub(crate) async fn rollout(
@@ -128,7 +128,8 @@ pub(crate) async fn deploy(
     };
     match start_rollout(&node, &group, deploy.clone()).await {
         Err(conflict) if conflict.kind == ApiErrorKind::Conflict => {
-            // Below the sixth level, the log refuses a repeated deployment. This node has applied that refusal, so its state is current.
+            // Below level 6, the log rejects a repeated deployment. This node has applied that
+            // rejection, so its state is current.
             let is_lower = |node_state: &baton_protocol::node::Node| {
                 node_state.cluster().level() < Level::SIXTH
             };
@@ -138,7 +139,8 @@ pub(crate) async fn deploy(
             let id = match found.await?.0.ok_or(conflict)? {
                 RepeatAction::Follow(id) => id,
                 RepeatAction::Retry(id) => {
-                    // A failed task refuses this, and the reason of the pause says what to do about it.
+                    // This is rejected if a task has failed. The reason of the pause then says what
+                    // to do.
                     let _ = submit(
                         &node,
                         Operation::Steer { group, order: RolloutOperation::Resume, person },
@@ -153,8 +155,8 @@ pub(crate) async fn deploy(
     }
 }
 
-/// Orders a rollout. The order names the group's generation, so it fails if a new server gets ready at the same moment. The
-/// order is then repeated, unless another rollout has come first.
+/// Submits a rollout. The command names the group's generation, so it fails if a new server becomes
+/// ready at the same moment. It is then retried, unless another rollout has started first.
 pub(crate) async fn start_rollout(
     node: &NodeHandle,
     group: &GroupName,
@@ -205,7 +207,8 @@ pub(crate) async fn override_permit(
     submit(&node, Operation::Override { permit, fenced, reason, person }).await
 }
 
-/// Gives an order that a person has confirmed, unless the rollout has changed since.
+/// Submits an action that an admin has confirmed, unless the rollout has changed since it was
+/// offered.
 pub(crate) async fn submit_confirmed_action(
     node: &NodeHandle,
     group: GroupName,

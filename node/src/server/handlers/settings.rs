@@ -1,4 +1,5 @@
-//! Calls about the settings of a group, and those of this node.
+//! Handlers for the definition and settings of a group, and for reloading this node's
+//! configuration.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,7 +30,7 @@ use baton_files::file::replace_private;
 use baton_host::keys;
 use baton_service::systemd::{environment, unit_file};
 
-/// Time for the node beside a balancer to answer. It asks systemd first.
+/// The node beside the balancer has to call systemd before it responds.
 const BALANCER_SETUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn unknown_group_error(group: &GroupName) -> ApiError {
@@ -128,7 +129,8 @@ pub(crate) async fn change(
     };
     let before = last_rollout().await;
     match submit_change(&node, &group, body.clone()).await {
-        // The same change may have come first. The log cannot compare encrypted values, but this node now can.
+        // The same change may have been applied first. The log cannot compare encrypted values, but
+        // this node can, so try again.
         Err(error) if error.kind == ApiErrorKind::Conflict && last_rollout().await != before => {
             submit_change(&node, &group, body).await
         }
@@ -178,7 +180,7 @@ async fn submit_change(
             .ok_or_else(|| unknown_group_error(&edit.group))?;
         let refused =
             |it: baton_rollout::cluster::event::CommandRejection| ApiError::refused(it.to_string());
-        // Otherwise a key without the right could try out values.
+        // Check first, or a key without this right could guess values.
         node_state.check_may_change_variables(&edit.group).map_err(refused)?;
         let waits = node_state.cluster().keeps_settings_for_retry(group);
         let activation = if waits { SettingsActivation::Deferred } else { activation };
@@ -202,7 +204,7 @@ async fn submit_change(
             edit.scope.or(current) == Some(VariableScope::Builds)
                 && current.is_none_or(|it| it == VariableScope::Builds)
         };
-        // No service gets these, so changes that wait for a deployment go on waiting.
+        // No service receives these variables, so changes that wait for a deployment keep waiting.
         let restarts_nothing = edit.vars.is_empty()
             && !edit.variables.is_empty()
             && edit.variables.keys().all(is_for_builds);

@@ -1,4 +1,5 @@
-//! Calls about a group's own lines for nginx and PHP, and about new servers that lack them.
+//! Handlers for a group's custom config snippets for nginx and PHP, and for waiving the consistency
+//! check of a new server.
 
 use std::path::PathBuf;
 
@@ -16,7 +17,8 @@ use baton_rollout::cluster::settings::consistency::{Consistency, ConsistencyRepo
 
 use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
 
-/// Directory in memory through which a command of root gets the lines, so that no answer of the API has a password.
+/// In-memory directory through which a command running as root receives the snippets, so that no
+/// API response contains a password.
 const HANDOFF_DIR: &str = "/run/baton-env";
 
 pub(crate) async fn set(

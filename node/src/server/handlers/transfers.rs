@@ -1,4 +1,4 @@
-//! Calls about the copies of releases on this server.
+//! Handlers that fetch and scrub the copies of releases on this server.
 
 use axum::Json;
 use axum::extract::State;
@@ -28,12 +28,12 @@ pub(crate) async fn fetch(
 
 pub(crate) async fn scrub(State(node): NodeExtractor) -> Reply<Vec<ReleaseTransferView>> {
     node.feed(Input::Scrub).await;
-    // Only that pass reads the copies in the groups' directories.
+    // Only the scrub thread checks the copies in the groups' directories.
     node.scrub.request_pass();
     inspect(&node, |node_state, _| view::transfers(node_state)).await
 }
 
-/// Finds the release that a person means, if this server may have it.
+/// Resolves a release from its name, version or id, if this server is allowed to have it.
 fn resolve_release(node_state: &node::Node, text: &str) -> Result<ReleaseId, ApiError> {
     let name = |header: &Header| format!("{}@{}", header.service, header.version);
     let all = node_state.cluster().releases().iter().map(|(id, release)| (*id, &release.header));

@@ -1,4 +1,5 @@
-//! Turns of the keys from outside the mesh: each key does one thing at a time, so that a stolen one holds nobody else up.
+//! Per-key locks for remote clients. Each key does one thing at a time, so that a stolen key cannot
+//! block the others.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,20 +9,19 @@ use baton_base::id::KeyId;
 
 use baton_api::error::ApiError;
 
-/// Number of keys that may have a turn at the same time.
+/// Number of keys that may hold their lock at the same time.
 const HOLDERS_MAX: usize = 4;
 
-/// Interval at which a key asks whether it is its turn.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often it asks: for ten minutes.
+/// Amounts to ten minutes.
 const POLLS_MAX: usize = 2400;
 
-/// Keys that have a turn now.
+/// The keys that currently hold their lock.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyLocks(Arc<Mutex<BTreeSet<KeyId>>>);
 
-/// Turn of a key. It ends when this is dropped.
+/// Releases the key's lock when dropped.
 #[derive(Debug)]
 pub(super) struct KeyLockGuard {
     locks: KeyLocks,
@@ -29,7 +29,6 @@ pub(super) struct KeyLockGuard {
 }
 
 impl KeyLocks {
-    /// Waits until it is the turn of a key.
     pub(super) async fn acquire(&self, key: KeyId) -> Result<KeyLockGuard, ApiError> {
         for _ in 0..POLLS_MAX {
             if self.try_acquire(key) {
@@ -46,13 +45,12 @@ impl KeyLocks {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<KeyId>> {
-        // Each change is a single insertion or removal.
+        // A poisoned lock is harmless, because each change is a single insertion or removal.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl KeyLockGuard {
-    /// Ends the turn after a pause.
     pub(super) fn release_after(self, delay: Duration) {
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;

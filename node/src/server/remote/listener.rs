@@ -1,4 +1,5 @@
-//! Listener for connections from outside the mesh.
+//! Accepts TLS connections from outside the mesh, with separate limits for unknown and for
+//! authorized keys.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -20,54 +21,45 @@ use crate::driver::NodeHandle;
 use baton_host::connection::{TlsStream, accept, tls_config};
 use baton_host::connection_limit::ConnectionLimiter;
 
-/// Connections that may be in the handshake, or belong to keys that the mesh does not know.
+/// Connections that are still in the handshake, or whose key the mesh does not know.
 const UNAUTHORIZED_CONNECTIONS_MAX: usize = 64;
 
-/// Connections of known keys. Each deployment has one.
+/// Each deployment uses one connection.
 const AUTHORIZED_CONNECTIONS_MAX: usize = 64;
 
-/// Connections of one key, so that a stolen one leaves room for the others.
+/// Keeps a stolen key from locking out the others.
 const CONNECTIONS_PER_KEY_MAX: usize = 8;
 
-/// Timeout for the handshake of a connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time in which an unknown key is told that it is unknown.
+/// How long the connection of an unknown key stays open, so that the client can learn why it is
+/// rejected.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pause after a connection could not be accepted, for example because there are too many open files.
+/// Delay after `accept` has failed, for example because there are too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Reason why no deployments from outside can be accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteListenerError {
-    /// The address cannot be used.
     #[error("cannot accept deployments from outside on {address}: {cause}; set remote_listen")]
-    Listen {
-        /// Address of the configuration.
-        address: SocketAddr,
-        /// System error.
-        cause: std::io::Error,
-    },
-    /// The TLS certificate cannot be made.
+    Listen { address: SocketAddr, cause: std::io::Error },
     #[error("cannot make a TLS certificate: {0}")]
     Certificate(String),
-    /// The directory for uploads cannot be used.
     #[error("cannot use the directory for uploads: {0}")]
     Uploads(std::io::Error),
 }
 
-/// Parts that all connections share.
+/// State that all connections share.
 struct RemoteListener {
     node: NodeHandle,
     tls: tls::Config,
     router: Router,
     unauthorized: ConnectionLimiter,
-    /// Keys of the open connections, each as often as it has some.
+    /// One entry for each open connection of an authorized key.
     connected_keys: Mutex<Vec<KeyId>>,
 }
 
-/// Place of a connection. It is free again when this is dropped.
+/// Counts a connection toward the limits until it is dropped.
 struct ConnectionSlot<'a>(&'a RemoteListener, KeyId);
 
 impl Drop for ConnectionSlot<'_> {
@@ -79,10 +71,8 @@ impl Drop for ConnectionSlot<'_> {
     }
 }
 
-/// Binds the address, and serves deployments from outside while the returned future is polled. `seed` is that of the node's key.
-///
-/// # Errors
-/// See [`RemoteListenerError`].
+/// Binds the address, and returns a future that serves deployments from outside the mesh. `seed` is
+/// the seed of the node's key.
 pub async fn serve(
     address: SocketAddr,
     seed: [u8; 32],
@@ -116,7 +106,8 @@ pub async fn serve(
 }
 
 impl RemoteListener {
-    /// Serves a connection until it ends. A flood of strangers displaces only their own connections.
+    /// Serves a connection until it ends. A flood of unauthorized clients displaces only
+    /// unauthorized connections.
     async fn handle_connection(&self, stream: TcpStream, from: SocketAddr) {
         let handshake = self.unauthorized.serve(from.ip(), async {
             let accepted = timeout(HANDSHAKE_TIMEOUT, accept(self.tls.clone(), stream)).await;
@@ -145,13 +136,14 @@ impl RemoteListener {
     }
 
     fn lock_keys(&self) -> MutexGuard<'_, Vec<KeyId>> {
-        // Each change is a single insertion or removal.
+        // A poisoned lock is harmless, because each change is a single insertion or removal.
         self.connected_keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn serve_http(&self, client: RemoteClient, stream: TlsStream) {
         let router = self.router.clone().layer(Extension(client));
-        // hyper closes the connection if the next request does not come in time, which takes 30 seconds.
+        // With a timer, hyper closes the connection if the next request does not arrive within 30
+        // seconds.
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));

@@ -1,11 +1,10 @@
-//! Deployments from outside the mesh, for example by a CI system: HTTP over TLS, on a port of its own.
+//! The API for deployments from outside the mesh, for example from a CI system. It uses HTTP over
+//! TLS on a separate port.
 //!
-//! The other end has a key whose credential the mesh knows. Both ends prove their keys in the TLS handshake, as nodes do among
-//! themselves. The key can release its services to its groups, and finish that work: the calls here are only those that this needs.
-//! Each order is signed by the key itself, so that all servers check it, and not only this one.
-//!
-//! * `listener`: limits for strangers
-//! * `routes`, `permission_handlers`: calls; `upload`: release files that are received; `turns`: limits for each key
+//! The client has a key whose credential the mesh knows. Both sides prove their keys in the TLS
+//! handshake, as nodes do. The key can deploy its services to its groups and finish those rollouts,
+//! and this API has only the endpoints for that. The client signs each operator command itself, so
+//! that every server can verify it, not only this one.
 
 mod key_locks;
 mod listener;
@@ -17,7 +16,6 @@ use super::ApiEndpoint;
 
 pub use listener::{RemoteListenerError, serve};
 
-/// Returns all calls from outside the mesh.
 pub fn endpoints() -> Vec<ApiEndpoint> {
     routes::all().into_endpoints()
 }

@@ -1,4 +1,5 @@
-//! Calls from outside the mesh that need a permission: builds, orders about a key's own rollouts, and logs.
+//! Remote endpoints that need an extra permission: builds, commands for a key's own rollouts, and
+//! logs.
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
@@ -17,7 +18,7 @@ use baton_api::remote_request::{LogSources, RemoteOutputRequest};
 use baton_api::request::RolloutCommandRequest;
 use baton_api::view::{self, PastRolloutView};
 
-/// Returns the group of a call, if the caller has a permission there.
+/// Parses the group's name, and checks that the client has `permission` for that group.
 async fn require_permission(
     node: &NodeHandle,
     client: RemoteClient,
@@ -39,7 +40,8 @@ pub(super) async fn past_rollouts(
     rollouts::past_rollouts(State(node), Path(group)).await
 }
 
-/// Drafts an order for the other end to sign. The mesh checks the permission once it is signed.
+/// Drafts an operator command for the client to sign. The mesh checks the permission once the
+/// command is signed.
 pub(super) async fn draft(
     State(node): NodeExtractor,
     Extension(client): ClientExtractor,

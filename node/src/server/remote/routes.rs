@@ -1,4 +1,4 @@
-//! Calls from outside the mesh, each within the rights of the caller's key.
+//! Routes and handlers of the remote API. Each handler checks the rights of the client's key.
 
 use std::time::Duration;
 
@@ -34,20 +34,20 @@ use baton_api::view::{self, PlannedRelease, RolloutPlan, RolloutView, SeedResult
 use baton_host::store::ReleaseFile;
 use baton_host::{clock, keys};
 
-/// Largest offer in bytes: the header and the manifest of a release, and an empty list of chunks.
+/// Largest offer: the header and the manifest of a release, and an empty list of chunks.
 const OFFER_BYTES_MAX: u64 = (MANIFEST_BYTES_MAX + COMMAND_BYTES_MAX + 1024) as u64;
 
-/// Part of the free disk space that one upload may fill: one of so many. Its release needs as much again, and up to four keys upload at
-/// the same time.
+/// One upload may fill the free disk space divided by this number. Its release needs as much space
+/// again, and up to four keys upload at the same time.
 const UPLOAD_SPACE_DIVISOR: u64 = 8;
 
-/// Pause after an order, before the next one of the same key. More orders would only fill the audit log.
+/// Minimum time between two operator commands of the same key. More would only fill the audit log.
 const COMMAND_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Time in which a daemon that has just started hears from a leader.
+/// How long a daemon that has just started may take to hear from a leader.
 const LOG_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Key that the other end has proved.
+/// A client, identified by the key that it proved in the TLS handshake.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RemoteClient {
     pub(super) key: KeyId,
@@ -55,7 +55,7 @@ pub(super) struct RemoteClient {
 
 pub(super) type ClientExtractor = Extension<RemoteClient>;
 
-/// Limits of each key.
+/// Each key may run one upload and one operator command at a time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyLimits {
     uploads: KeyLocks,
@@ -80,7 +80,8 @@ pub(super) fn all() -> RecordingRouter<NodeHandle> {
         .add(routes::call_builder(), permission_handlers::call_builder)
 }
 
-/// Looks a key up. A daemon that has just started may not have applied the entry of a new key yet.
+/// Looks up a key. Waits briefly if the daemon has just started, because it may not have applied
+/// the log entry of a new key yet.
 async fn find_credential(node: &NodeHandle, key: KeyId) -> Result<Option<Credential>, ApiError> {
     let deadline = tokio::time::Instant::now() + LOG_CATCH_UP_TIMEOUT;
     loop {
@@ -98,7 +99,7 @@ async fn find_credential(node: &NodeHandle, key: KeyId) -> Result<Option<Credent
     }
 }
 
-/// Returns the valid credential of a caller.
+/// Returns the client's credential, unless it is unknown, revoked or expired.
 pub(super) async fn authorize(
     node: &NodeHandle,
     client: RemoteClient,
@@ -119,7 +120,7 @@ pub(super) async fn authorize(
     Ok(credential)
 }
 
-/// Checks that the caller may deploy some service to a group.
+/// Checks that the client may deploy to a group.
 pub(super) async fn check_group(
     node: &NodeHandle,
     client: RemoteClient,
@@ -132,7 +133,7 @@ pub(super) async fn check_group(
     })
 }
 
-/// Checks that the caller may release a service.
+/// Checks that the client may release a service.
 async fn check_service(
     node: &NodeHandle,
     client: RemoteClient,
@@ -144,7 +145,8 @@ async fn check_service(
     })
 }
 
-/// Returns the proof that this server belongs to the mesh. The other end checks it before it sends anything else.
+/// Returns the proof that this server belongs to the mesh. The client checks it before sending
+/// anything else.
 async fn membership_proof(
     State(node): NodeExtractor,
     Extension(client): ClientExtractor,
@@ -153,7 +155,8 @@ async fn membership_proof(
     inspect(&node, |node_state, _| node_state.config().certificate.clone()).await
 }
 
-/// Says which chunks of a release are missing. The body is a release file without chunks.
+/// Reports which chunks of a release this server is missing. The body is a release file without
+/// chunks.
 async fn offer(
     State(node): NodeExtractor,
     Extension(client): ClientExtractor,
@@ -183,8 +186,9 @@ async fn offer(
         .map_err(|problem| received.strip_path(problem))
 }
 
-/// Returns the registered release of the same version, if it has the same contents or is of the same commit. A build seldom gives
-/// the same bytes twice, and a CI system repeats a job to go back to its commit.
+/// Returns the registered release of the same version, if it has the same contents or comes from
+/// the same commit. Builds are rarely reproducible, and a CI system rolls back by rerunning the job
+/// of an earlier commit.
 fn find_equivalent_release(cluster: &ClusterState, new: &Header) -> Option<OfferResponse> {
     let release = cluster.find_release(&new.service, &new.version)?;
     let old = &cluster.releases().get(&release)?.header;
@@ -197,7 +201,7 @@ fn find_equivalent_release(cluster: &ClusterState, new: &Header) -> Option<Offer
     is_same.then_some(OfferResponse::Known { release, is_identical })
 }
 
-/// Takes a release file that contains at least the missing chunks.
+/// Receives a release file that contains at least the missing chunks.
 async fn upload(
     State(node): NodeExtractor,
     Extension(client): ClientExtractor,
@@ -209,7 +213,8 @@ async fn upload(
     let guard = limits.uploads.acquire(client.key).await?;
     let free = node.store().free_bytes().map_err(ApiError::refused)?;
     let received = uploads.receive(guard, body, free / UPLOAD_SPACE_DIVISOR).await?;
-    // In a task of its own, so that the turn lasts until the end even if the other end hangs up.
+    // Runs in a separate task, so that the key's lock is held until the import ends even if the
+    // client disconnects.
     tokio::spawn(import(node, client, received)).await.map_err(ApiError::busy)?
 }
 
@@ -242,13 +247,13 @@ async fn plan(
     build_plan(&node, group, planned, None, false).await.map(Json)
 }
 
-/// Returns a number by which a draft differs from all others.
+/// Returns a random number that makes a draft unique.
 pub(super) fn random_nonce() -> Result<u64, ApiError> {
     let random = keys::random_seed().map_err(ApiError::busy)?;
     Ok(random.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
 }
 
-/// Drafts the order to deploy a release, for the other end to sign.
+/// Drafts the operator command that deploys a release, for the client to sign.
 async fn draft(
     State(node): NodeExtractor,
     Extension(client): ClientExtractor,
@@ -270,7 +275,7 @@ async fn draft(
     drafted.await?.0.map(Json).map_err(ApiError::refused)
 }
 
-/// Gives an order that the other end has signed. The mesh checks the rights of the key.
+/// Submits an operator command that the client has signed. The mesh checks the rights of the key.
 async fn submit_signed(
     State(node): NodeExtractor,
     Extension(client): ClientExtractor,
@@ -279,7 +284,8 @@ async fn submit_signed(
 ) -> Reply<Accepted> {
     authorize(&node, client).await?;
     let guard = limits.commands.acquire(client.key).await?;
-    // As with uploads, it does not help to hang up.
+    // As with uploads, a separate task keeps the client from releasing the lock early by
+    // disconnecting.
     let submitted = tokio::spawn(async move {
         let accepted = submit(&node, Operation::External(order)).await;
         guard.release_after(COMMAND_INTERVAL);

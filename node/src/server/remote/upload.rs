@@ -1,4 +1,5 @@
-//! Release files that are received from outside the mesh.
+//! Receives release files from outside the mesh into temporary files, with limits on size and on
+//! slow uploads.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,10 +17,10 @@ use super::key_locks::KeyLockGuard;
 use baton_api::error::ApiError;
 use baton_files::access::FileAccess;
 
-/// Time in which an upload must bring at least [`PROGRESS_BYTES`].
+/// An upload must deliver at least [`PROGRESS_BYTES`] in this time.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// See [`PROGRESS_TIMEOUT`]: far less than the slowest useful connection brings.
+/// Far less than the slowest useful connection delivers in [`PROGRESS_TIMEOUT`].
 const PROGRESS_BYTES: u64 = 64 * 1024;
 
 /// Directory for files that are being received.
@@ -29,7 +30,7 @@ pub(super) struct UploadDir {
     next_number: Arc<AtomicU64>,
 }
 
-/// Received file. It is deleted when this is dropped.
+/// The file is deleted when this is dropped.
 #[derive(Debug)]
 pub(super) struct UploadedFile {
     path: PathBuf,
@@ -37,9 +38,9 @@ pub(super) struct UploadedFile {
 }
 
 impl UploadDir {
-    /// Deletes the uploads that an earlier daemon has left, or creates the directory.
+    /// Creates the directory, or deletes the uploads that an earlier daemon has left in it.
     pub(super) fn open(directory: PathBuf) -> io::Result<Self> {
-        // An admin may have linked or mounted a larger disk here, which has other files, too.
+        // An admin may have linked or mounted a larger disk here, so delete only baton's own files.
         if !directory.is_dir() {
             FileAccess::Private.create_new_directory(&directory)?;
         }
@@ -53,7 +54,7 @@ impl UploadDir {
         Ok(Self { directory, next_number: Arc::default() })
     }
 
-    /// Writes the body of a request to a file of at most so many bytes.
+    /// Writes the body of a request to a file of at most `bytes_max` bytes.
     pub(super) async fn receive(
         &self,
         guard: KeyLockGuard,
@@ -96,7 +97,7 @@ impl UploadedFile {
         &self.path
     }
 
-    /// Returns an error about the file without its path, which means nothing at the other end.
+    /// Removes the file's path from an error, because the path means nothing to the client.
     pub(super) fn strip_path(&self, mut error: ApiError) -> ApiError {
         let path = format!("{}: ", self.path.display());
         error.error = error.error.replace(&path, "the release: ");

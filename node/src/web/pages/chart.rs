@@ -1,20 +1,22 @@
-//! Chart of a version's requests over the time of a rollout. `page.css` has its looks, as the page allows no inline styles.
+//! SVG chart of a version's requests during a rollout. Its styles are in `page.css`, because the
+//! page allows no inline styles.
 
 use baton_rollout::agent::request_counts::RequestCount;
 use maud::{Markup, html};
 
 use baton_api::view::{VersionTraffic, format_duration};
 
-/// Edges of the area between the axes, in the units of the picture. The labels are outside of it.
+/// Edges of the plot area, in SVG units. The labels are outside of it.
 const LEFT: f64 = 56.0;
 const RIGHT: f64 = 356.0;
 const TOP: f64 = 24.0;
 const BOTTOM: f64 = 104.0;
 
-/// Least height of a step with requests, so that one failure among thousands is seen.
+/// Minimum height of a nonzero count, so that one failure among thousands is visible.
 const HEIGHT_MIN: f64 = 2.0;
 
-/// Steps by which the time axis grows, so that the picture does not move with each update.
+/// The time axis grows by this many steps at once, so that the chart does not shift with each
+/// update.
 const AXIS_INCREMENT_STEPS: usize = 10;
 
 /// Time axis, which the charts of all versions share.
@@ -25,7 +27,7 @@ pub(super) struct TimeAxis {
 }
 
 impl TimeAxis {
-    /// Returns the axis that has room for all versions; `None` if there is no request to draw.
+    /// Returns an axis that fits all versions, or `None` if there are no requests to draw.
     pub(super) fn for_versions(versions: &[VersionTraffic], step_seconds: u64) -> Option<Self> {
         let drawn =
             versions.iter().filter(|traffic| traffic.steps.iter().any(|step| step.total() > 0));
@@ -45,7 +47,8 @@ impl TimeAxis {
 
 /// Draws the failed requests as a solid area, and the served ones as a pale area on top of it.
 ///
-/// Each version has a scale of its own. On a common one, the failures of a canary would be too flat to see.
+/// Each version has its own scale. On a common scale, the failures of a canary would be too flat to
+/// see.
 pub(super) fn chart(traffic: &VersionTraffic, axis: TimeAxis) -> Markup {
     let peak = traffic.steps.iter().map(|it| it.total()).max().unwrap_or(0).max(1);
     let area =
@@ -72,7 +75,7 @@ pub(super) fn chart(traffic: &VersionTraffic, axis: TimeAxis) -> Markup {
     }
 }
 
-/// Returns the path around the area under these counts. A count of `peak` reaches the top.
+/// Returns the SVG path around the area under these counts. A count of `peak` reaches the top.
 fn outline(counts: impl Iterator<Item = u64>, peak: u64, axis: TimeAxis) -> String {
     let mut path = format!("M{LEFT} {BOTTOM}");
     for (step, count) in counts.enumerate() {
@@ -86,7 +89,7 @@ fn outline(counts: impl Iterator<Item = u64>, peak: u64, axis: TimeAxis) -> Stri
     format!("{path}V{BOTTOM}Z")
 }
 
-/// Says when requests have failed, for those who cannot see the chart.
+/// Describes when requests failed, for screen readers.
 fn description(VersionTraffic { version, steps, .. }: &VersionTraffic, axis: TimeAxis) -> String {
     let has_failed = |step: &RequestCount| step.failed > 0;
     let failures = match steps.iter().position(has_failed).zip(steps.iter().rposition(has_failed)) {
@@ -98,7 +101,6 @@ fn description(VersionTraffic { version, steps, .. }: &VersionTraffic, axis: Tim
     format!("Requests of {version} over the time of the rollout: {failures}")
 }
 
-/// Explains the two areas.
 pub(super) fn legend() -> Markup {
     html! {
         ul.legend {

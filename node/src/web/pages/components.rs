@@ -1,4 +1,4 @@
-//! Small pieces that several pages use.
+//! Small HTML components that several pages use.
 
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text::shorten;
@@ -8,16 +8,17 @@ use maud::{Markup, html};
 
 use baton_api::view::RolloutState;
 
-/// Returns a moment in UTC. The browser turns it into local time.
+/// Renders a timestamp in UTC. The browser converts it to local time.
 pub(super) fn time(unix: u64) -> Markup {
     let moment =
         i64::try_from(unix).ok().and_then(|it| Timestamp::from_second(it).ok()).unwrap_or_default();
     html! { time datetime=(moment) { (moment.strftime("%F %T UTC")) } }
 }
 
-/// Marks the commands in a message. Each begins with `baton` after a colon or a bracket, and ends with its clause.
+/// Renders the commands in a message as code. A command starts with `baton` after a colon or an
+/// opening parenthesis, and ends with its clause.
 pub(super) fn highlight_commands(text: &str) -> Markup {
-    // A loop and a limit, because another server chooses the text.
+    // Another server chooses the text, so limit its length and avoid recursion.
     let text = shorten(text, REASON_BYTES_MAX);
     let (mut rest, mut parts) = (text.as_str(), Vec::new());
     while let Some((before, command, after)) = first_command(rest) {
@@ -37,7 +38,7 @@ fn first_command(text: &str) -> Option<(&str, &str, &str)> {
     Some((before, command, after))
 }
 
-/// Returns the badge of a rollout that is paused only for an approval.
+/// Renders the badge of a rollout that is paused only for an approval.
 pub(super) fn approval_badge() -> Markup {
     html! { span.badge.due { "approval due" } }
 }
@@ -55,7 +56,7 @@ pub(super) fn badge(state: RolloutState) -> Markup {
     html! { span.badge.(class) { (label) } }
 }
 
-/// Returns the first digits of a commit, as a link if its repository has an address on the web.
+/// Renders a short commit id, as a link if the repository has an HTTPS address.
 pub(super) fn commit(id: &str, repository: Option<&str>) -> Markup {
     let short = html! { code { (short_commit(id)) } };
     let web = repository.filter(|it| it.starts_with("https://"));
@@ -69,7 +70,7 @@ pub(super) fn group_link(name: &str) -> Markup {
     html! { a href={ "/groups/" (name) } { (name) } }
 }
 
-/// Returns a table that scrolls by itself if it is too wide, also by keyboard.
+/// Renders a table that scrolls horizontally if it is too wide, also by keyboard.
 pub(super) fn table(name: &str, head: &[&str], rows: &Markup) -> Markup {
     html! {
         .scroll role="region" aria-label=(name) tabindex="0" {

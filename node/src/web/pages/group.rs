@@ -1,4 +1,4 @@
-//! Group with its servers, zone by zone.
+//! Renders a group with its servers, zone by zone.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,13 @@ use super::rollout::rollout;
 use super::{Section, tables, traffic};
 use baton_api::view::{GroupView, Overview, ServerView, ServiceState, ServiceView};
 
-/// Number of servers up to which each has a tile with its name. In a larger group, each is a small square.
+/// Up to this many servers, each gets a tile with its name. In a larger group, each is a small
+/// square.
 const TILES_MAX: usize = 30;
 
 type Member<'a> = (&'a ServerView, &'a ServiceView);
 
-/// Returns a group for the overview.
+/// Renders a group's card on the overview page.
 pub(super) fn card(overview: &Overview, group: &GroupView) -> Markup {
     html! {
         section.card {
@@ -24,7 +25,6 @@ pub(super) fn card(overview: &Overview, group: &GroupView) -> Markup {
     }
 }
 
-/// Returns the page of a group.
 pub(super) fn page(overview: &Overview, group: &GroupView, problems: Section) -> Vec<Section> {
     let only = Some(group.name.as_str());
     vec![
@@ -40,7 +40,6 @@ pub(super) fn page(overview: &Overview, group: &GroupView, problems: Section) ->
     ]
 }
 
-/// Returns the servers that are in no group.
 pub(super) fn ungrouped_servers(overview: &Overview) -> Markup {
     let silent = overview.status.silent.as_deref();
     let others: Vec<_> = overview.servers.iter().filter(|it| it.services.is_empty()).collect();
@@ -116,7 +115,8 @@ fn tiles(group: &GroupView, members: &[Member<'_>]) -> Markup {
     }
 }
 
-/// Returns a picture of many servers, and the same as numbers for those who cannot see it.
+/// Renders a large group as small squares, with a legend that has the same counts for screen
+/// readers.
 fn squares(group: &GroupView, members: &[Member<'_>]) -> Markup {
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     for (_, service) in members {
@@ -146,7 +146,7 @@ fn state_label(service: &ServiceView) -> String {
     }
 }
 
-/// Returns the class that gives a service its color and sign.
+/// Returns the class that gives a service its color and symbol.
 pub(super) fn css_class(group: &GroupView, service: &ServiceView) -> &'static str {
     match service.state {
         ServiceState::Serving if group.runs_other_version(service) => "new",

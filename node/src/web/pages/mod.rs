@@ -1,4 +1,4 @@
-//! Pages, each a list of sections in the same frame.
+//! Renders the pages as HTML. Each page is a list of sections in a shared frame.
 
 mod chart;
 mod components;
@@ -14,7 +14,6 @@ use maud::{DOCTYPE, Markup, html};
 
 use baton_api::view::Overview;
 
-/// View of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Page {
     Overview,
@@ -33,7 +32,7 @@ const MENU: [(Page, &str, &str); 4] = [
     (Page::Audit, "/audit", "Audit log"),
 ];
 
-/// Part of a page that is updated as a whole.
+/// Part of a page that a live update replaces as a whole.
 pub(super) struct Section {
     pub(super) id: String,
     content: Markup,
@@ -63,7 +62,7 @@ impl Page {
         }
     }
 
-    /// Returns the title of the browser's tab, which also says whether all is well.
+    /// Returns the title of the browser tab, which includes the overall health of the mesh.
     pub(super) fn title(&self, overview: &Overview) -> String {
         let name = match self {
             Self::Group(name) => name,
@@ -102,7 +101,7 @@ impl Page {
         }
     }
 
-    /// Returns the whole page. Without an overview, it only says how to sign in.
+    /// Renders the whole page. Without an overview, the page only explains how to sign in.
     pub(super) fn document(&self, overview: Option<&Overview>) -> Markup {
         html! {
             (DOCTYPE)

@@ -1,4 +1,4 @@
-//! Answer to the question whether all is well.
+//! Renders the overall health of the mesh, its problems and its other notices.
 
 use maud::{Markup, html};
 
@@ -13,7 +13,7 @@ fn has_notices(status: &MeshStatus, level: MessageLevel) -> bool {
     status.messages_at(level).next().is_some()
 }
 
-/// Returns the class that fits the verdict. Only a problem is red, and only a mesh that baton sees in full is green.
+/// Only a problem is red, and only a mesh that baton can observe completely is green.
 fn css_class(status: &MeshStatus) -> &'static str {
     let rollouts = || status.groups.iter().flat_map(|it| &it.last_rollout);
     let tones = [
@@ -25,7 +25,7 @@ fn css_class(status: &MeshStatus) -> &'static str {
     tones.into_iter().find_map(|(applies, tone)| applies.then_some(tone)).unwrap_or("good")
 }
 
-/// Returns the head of the overview.
+/// Renders the top of the overview page.
 pub(super) fn health_banner(status: &MeshStatus) -> Markup {
     let has_problem = has_notices(status, MessageLevel::Problem);
     html! {
@@ -41,7 +41,7 @@ pub(super) fn health_banner(status: &MeshStatus) -> Markup {
     }
 }
 
-/// Returns the problems, for the other pages.
+/// Renders the problems on all pages except the overview.
 pub(super) fn problems(status: &MeshStatus) -> Markup {
     html! {
         @if has_notices(status, MessageLevel::Problem) {
@@ -50,7 +50,7 @@ pub(super) fn problems(status: &MeshStatus) -> Markup {
     }
 }
 
-/// Returns the other notices. They come and go, so they stand last, where they move no button.
+/// These notices come and go, so they are placed last, where they cannot shift a button.
 pub(super) fn other_notices(status: &MeshStatus) -> Markup {
     html! {
         @for (level, heading) in MessageLevel::HEADINGS {

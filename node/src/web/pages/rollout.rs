@@ -1,4 +1,4 @@
-//! Rollout under way, with the orders that fit, and releases that spread.
+//! Renders a rollout with its action buttons, and the releases that are spreading to the servers.
 
 use baton_rollout::cluster::command::RolloutOperation;
 use baton_rollout::cluster::observations::GuardResult;
@@ -10,7 +10,6 @@ use baton_api::view::{
     format_duration, list_names,
 };
 
-/// Returns the releases that servers are fetching.
 pub(super) fn spreading(status: &MeshStatus) -> Markup {
     html! {
         @for release in &status.spreading {
@@ -26,7 +25,7 @@ fn spread_bar(spread: DistributionProgress) -> Markup {
     html! { label.bar { (spread) progress max="100" value=(spread.percent) {} } }
 }
 
-/// Returns the last rollout of a group: in full while it is under way, and in one line afterwards.
+/// Renders a group's last rollout: in full while it is in progress, and as one line afterwards.
 pub(super) fn rollout(view: &RolloutView) -> Markup {
     html! {
         .rollout.back[view.goes_back].due[view.awaits_approval] {
@@ -63,7 +62,7 @@ fn state_badge(view: &RolloutView) -> Markup {
     }
 }
 
-/// Returns the orders. One that approves comes first, and stands out.
+/// Renders the action buttons. An approval comes first, and is highlighted.
 fn buttons(view: &RolloutView) -> Markup {
     let approves =
         |action: &RolloutAction| view.awaits_approval && action.order == RolloutOperation::Promote;
@@ -84,7 +83,8 @@ fn buttons(view: &RolloutView) -> Markup {
     }
 }
 
-/// Returns the label of a button, and the question that it asks. A promotion is named by what it does at this moment.
+/// Returns a button's label and its confirmation question. A promotion is labeled by what it does
+/// at this moment.
 fn button_text(view: &RolloutView, action: &RolloutAction) -> (&'static str, String) {
     let (label, joint) = match action.order {
         RolloutOperation::Promote if view.awaits_approval => ("Approve", "the"),
@@ -143,7 +143,7 @@ fn details(view: &RolloutView) -> Markup {
     }
 }
 
-/// Returns the gates with their values, and the tasks.
+/// Renders the gates with their results, and the tasks.
 fn checks(view: &RolloutView) -> Markup {
     let tone = |state| match state {
         GateState::Passed => "good",

@@ -1,4 +1,4 @@
-//! Tables of servers, past rollouts and the audit log.
+//! Renders the tables of servers, past rollouts and the audit log.
 
 use maud::{Markup, html};
 
@@ -75,7 +75,7 @@ pub(super) fn history(overview: &Overview, only: Option<&str>) -> Markup {
 
 fn result_cell(rollout: &PastRolloutView) -> Markup {
     let reason = rollout.reason.as_deref().unwrap_or_default();
-    // The sentence that asks for an approval stands beside the buttons, and only there.
+    // The request for approval is shown only once, beside the buttons.
     if rollout.awaits_approval {
         return approval_badge();
     }

@@ -8,7 +8,7 @@ use baton_api::view::Overview;
 const APPROVAL_REASON: &str =
     "stage 1 awaits your approval. To go on: baton rollout promote -g web";
 
-/// Returns a mesh in which v2 is on its way. `changes` replaces fields of the rollout.
+/// Returns a mesh in which v2 is being rolled out. `changes` replaces fields of the rollout.
 fn canary(changes: Value) -> Overview {
     let count = |served: u64, failed: u64| json!({"served": served, "failed": failed});
     let action = |order: &str| json!({"order": order, "effect": "", "state": ""});
@@ -57,7 +57,8 @@ fn each_version_has_its_numbers_and_a_labelled_chart() {
     );
     assert_contains(&html, &["requests per 8 s", ">4001<", ">40 s<", ">1 min 20 s<"]);
     assert_contains(&html, &["failures between 8 s and 16 s"]);
-    // Half of the second step has failed with v2. The one failure with v1 is seen, too.
+    // Half of v2's requests in the second step have failed. The single failure of v1 is visible,
+    // too.
     assert_contains(&html, &["M56 104V104.0H86.0V64.0H116.0V104Z", "M56 104V102.0H86.0V104Z"]);
     assert!(!html.contains("style"), "the Content-Security-Policy forbids inline styles");
 }

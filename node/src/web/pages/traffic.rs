@@ -1,4 +1,4 @@
-//! Numbers by which a person judges each version of a group.
+//! Renders the request statistics with which an admin compares the versions of a group.
 
 use baton_rollout::agent::request_counts::RequestCount;
 use maud::{Markup, html};
@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use super::chart::{TimeAxis, chart, legend};
 use baton_api::view::{GroupView, VersionTraffic};
 
-/// Returns the traffic of the rollout under way, or else that of the last minute.
+/// Renders the traffic of the rollout in progress, or else the traffic of the last minute.
 pub(super) fn current(group: &GroupView) -> Markup {
     let under_way = group.last_rollout.as_ref().filter(|it| !it.over);
     match under_way.and_then(|it| it.traffic.as_ref()) {
@@ -19,7 +19,7 @@ pub(super) fn current(group: &GroupView) -> Markup {
     }
 }
 
-/// Returns the traffic of a rollout that has ended, if it had any.
+/// Renders the traffic of a finished rollout, if it had any.
 pub(super) fn past(group: &GroupView) -> Markup {
     let ended = group.last_rollout.as_ref().filter(|it| it.over);
     let Some(traffic) = ended.and_then(|it| it.traffic.as_ref()) else { return Markup::default() };
@@ -32,7 +32,6 @@ pub(super) fn past(group: &GroupView) -> Markup {
     }
 }
 
-/// Captions, which name the time that the numbers are of.
 const ROLLOUT_CAPTION: &str =
     "Requests during the rollout, as far as the present leader has seen it.";
 const RECENT_CAPTION: &str = "Requests of the last minute.";

@@ -1,9 +1,13 @@
-//! Byte format of everything that is sent, stored or signed. This is the only file that names bincode.
+//! Byte format of everything that is sent, stored or signed. This is the only file that uses
+//! bincode.
 //!
-//! A frame is one version byte followed by the value. The version is the lowest [`Level`] that can carry the value, so each
-//! message, log entry, record, release, token and key keeps its old form until it uses something new. [`Field`] and [`Variant`]
-//! mark what is new. Each decode has a size limit and must consume every byte. Signatures and hashes cover the received bytes,
-//! never a re-encoding.
+//! A frame is one version byte followed by the value. The version is the lowest [`Level`] that can
+//! represent the value. So each message, log entry, record, release, token and key keeps its old
+//! encoding until it uses a newer feature. [`Field`] and [`Variant`] mark the parts that need a
+//! higher level.
+//!
+//! Each decode has a size limit and must consume every byte. Signatures and hashes cover the
+//! received bytes, never a re-encoding.
 
 mod versioning;
 
@@ -19,10 +23,8 @@ pub use versioning::{entry_frame, mesh_level};
 /// Initial capacity of a frame buffer, in bytes. Most frames need no more.
 const TYPICAL_FRAME_BYTES: usize = 128;
 
-/// Reason why bytes could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The input is empty.
     #[error("empty frame")]
     Empty,
     /// The frame was written in another format version.
@@ -41,17 +43,16 @@ pub enum DecodeError {
         /// Maximum size of a frame of this kind, in bytes.
         limit: usize,
     },
-    /// The bytes are not a value of the expected type.
     #[error("malformed frame: {0}")]
     Malformed(String),
-    /// Bytes are left over after the value.
     #[error("{0} bytes left over after the value")]
     Trailing(usize),
 }
 
 fn version_hint(readable: Level) -> String {
     match readable {
-        // The audit log of the lowest level may quote these words, and must be the same on every node.
+        // The audit log of the lowest level may quote this message, and must be the same on every
+        // node.
         Level::LOWEST => "but this baton reads only version 1".to_owned(),
         level => format!(
             "but this baton reads up to version {level}: a newer baton has written it, or it is damaged"
@@ -64,7 +65,8 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     encode_with_min_level(Level::LOWEST, value)
 }
 
-/// Like [`encode`], for a frame that daemons below `level` must not be able to read. [`decode_with_min_level`] reads it.
+/// Like [`encode`], for a frame that daemons below `level` must not be able to read.
+/// [`decode_with_min_level`] reads it.
 ///
 /// # Panics
 /// Never for the types of this crate: writing to memory does not fail, and none of them holds a
@@ -86,25 +88,17 @@ pub fn encode_with_min_level<T: Serialize>(mut level: Level, value: &T) -> Vec<u
 }
 
 /// Decodes `bytes`, which must hold exactly one frame.
-///
-/// # Errors
-/// See [`DecodeError`].
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     decode_with_limit::<T, DECODE_BYTES_MAX>(bytes)
 }
 
-/// Like [`decode`], for a frame of [`encode_with_min_level`], whose level may be higher than its value needs.
-///
-/// # Errors
-/// See [`DecodeError`].
+/// Like [`decode`], for a frame from [`encode_with_min_level`], whose level may be higher than its
+/// value needs.
 pub fn decode_with_min_level<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     read::<T, DECODE_BYTES_MAX>(bytes).map(|(value, _)| value)
 }
 
 /// Like [`decode`], for frames of up to `LIMIT` bytes that were assembled from verified pieces.
-///
-/// # Errors
-/// See [`DecodeError`].
 pub fn decode_with_limit<T: DeserializeOwned, const LIMIT: usize>(
     bytes: &[u8],
 ) -> Result<T, DecodeError> {
@@ -134,10 +128,8 @@ fn read<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8]) -> Result<(T, Lev
     }
 }
 
-/// Decodes up to `LARGE_FRAME_BYTES_MAX` bytes that this node encoded itself or whose hash it has verified.
-///
-/// # Errors
-/// See [`DecodeError`].
+/// Decodes up to `LARGE_FRAME_BYTES_MAX` bytes that this node encoded itself or whose hash it has
+/// verified.
 pub fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     decode_with_limit::<T, LARGE_FRAME_BYTES_MAX>(bytes)
 }
@@ -145,10 +137,11 @@ pub fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError>
 /// Maximum size of a snapshot or manifest, in bytes.
 const LARGE_FRAME_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Reads a frame in the first format if it was not read in the present one. A mesh of the lowest level has no such frames.
+/// Falls back to decoding `frame` in format 1 if decoding it in the current format has failed. A
+/// mesh of the lowest level has no such frames.
 ///
 /// # Errors
-/// The frame is in neither format. The error is that of the current one.
+/// The frame is in neither format. The error is the one from the current format.
 pub fn or_format_v1<V1, Current>(
     read: Result<Current, DecodeError>,
     frame: &[u8],

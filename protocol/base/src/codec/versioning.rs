@@ -1,7 +1,8 @@
-//! Marks for the parts of a value that only a higher level has. They are used with serde's attribute `with`.
+//! Markers for the fields and variants that exist only from some level on. They are used with
+//! `#[serde(with = ...)]`.
 //!
-//! bincode has no field tags, and serde hands no context down to a field. So the codec keeps the level of the frame that it is
-//! working on in a variable of its thread, for the length of one call.
+//! bincode has no field tags, and serde passes no context down to a field. So the codec keeps the
+//! level of the current frame in a thread-local variable for the duration of one call.
 
 use core::cell::Cell;
 
@@ -11,15 +12,16 @@ use crate::level::Level;
 use crate::mutant::{self, Mutant};
 
 std::thread_local! {
-    /// Level of the frame that is being read or written. Other formats, such as JSON, have all fields.
+    /// Level of the frame that is being read or written. Other formats, such as JSON, have all
+    /// fields.
     static FRAME_LEVEL: Cell<Level> = const { Cell::new(Level::HIGHEST) };
-    /// Highest level of the marks that the frame being read has shown.
+    /// Highest level of any marker found so far in the frame being read.
     static MARKED_LEVEL: Cell<Level> = const { Cell::new(Level::LOWEST) };
-    /// Highest level that is read.
+    /// Highest level that may be decoded.
     static READABLE_LEVEL: Cell<Level> = const { Cell::new(Level::HIGHEST) };
 }
 
-/// Gives a variable its earlier value back, also after a panic.
+/// Restores a thread-local variable when dropped, also after a panic.
 struct RestoreGuard(&'static std::thread::LocalKey<Cell<Level>>, Level);
 
 impl Drop for RestoreGuard {
@@ -40,7 +42,8 @@ pub fn readable_level() -> Level {
     READABLE_LEVEL.get()
 }
 
-/// Reads or writes a frame of `level`. Also returns the level that the value has asked for, which is higher if writing has failed.
+/// Runs `work` on a frame of `level`. Also returns the level that the value needs, which is higher
+/// than `level` if writing failed for that reason.
 pub(super) fn with_frame_level<T>(level: Level, work: impl FnOnce() -> T) -> (T, Level) {
     let _restore = RestoreGuard(&FRAME_LEVEL, FRAME_LEVEL.replace(level));
     (work(), FRAME_LEVEL.get())
@@ -56,7 +59,7 @@ fn record_marker(level: Level) {
     MARKED_LEVEL.set(MARKED_LEVEL.get().max(level));
 }
 
-/// Fails if the frame that is being written is below `level`. The codec then begins again at that level.
+/// Fails if the frame being written is below `level`. The codec then starts over at that level.
 fn require<E: ser::Error>(level: Level) -> Result<(), E> {
     if FRAME_LEVEL.get() >= level {
         return Ok(());
@@ -65,7 +68,8 @@ fn require<E: ser::Error>(level: Level) -> Result<(), E> {
     Err(E::custom("the value needs a higher level"))
 }
 
-/// Field that frames have from `LEVEL` on. In lower ones it has its default, and takes no bytes.
+/// Marks a field that exists in frames from `LEVEL` on. In lower frames the field has its default
+/// value and takes no bytes.
 pub struct Field<const LEVEL: u8>;
 
 impl<const LEVEL: u8> Field<LEVEL> {
@@ -84,10 +88,7 @@ impl<const LEVEL: u8> Field<LEVEL> {
         Variant::<LEVEL>::serialize(value, to)
     }
 
-    /// Reads the field, or returns its default.
-    ///
-    /// # Errors
-    /// The bytes are no such value.
+    /// Reads the field, or returns its default in a frame of a lower level.
     pub fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
     where
         T: Deserialize<'de> + Default,
@@ -101,7 +102,7 @@ impl<const LEVEL: u8> Field<LEVEL> {
     }
 }
 
-/// Content of an enum's variant that only frames from `LEVEL` on can have.
+/// Marks the content of an enum variant that exists only in frames from `LEVEL` on.
 pub struct Variant<const LEVEL: u8>;
 
 impl<const LEVEL: u8> Variant<LEVEL> {
@@ -131,12 +132,13 @@ impl<const LEVEL: u8> Variant<LEVEL> {
     }
 }
 
-/// Level of a mesh, which frames have from the third level on. A frame that names a level has that level, so that no daemon below
-/// it can apply the rise, or start from a snapshot after it.
+/// Serde adapter for a field that holds the level of a mesh. The field exists from level 3 on.
+///
+/// A frame that names a level is encoded at that level. So no older daemon can apply the entry that
+/// raises the level, or start from a later snapshot.
 pub mod mesh_level {
     use super::{Deserializer, Field, Level, Serializer, record_marker, require};
 
-    /// Writes the level.
     pub fn serialize<S: Serializer>(level: &Level, to: S) -> Result<S::Ok, S::Error> {
         if *level <= Level::HIGHEST {
             require(*level)?;
@@ -144,13 +146,13 @@ pub mod mesh_level {
         Field::<3>::serialize(level, to)
     }
 
-    /// Reads the level.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Level, D::Error> {
         Field::<3>::deserialize(from).inspect(|level| record_marker(*level))
     }
 }
 
-/// Bytes that are a frame themselves, such as a command in a message. The outer frame gets at least their level.
+/// Bytes that are a frame themselves, such as a command in a message. The outer frame gets at least
+/// their level.
 pub struct InnerFrame;
 
 impl InnerFrame {
@@ -166,10 +168,6 @@ impl InnerFrame {
         to.serialize_bytes(frame)
     }
 
-    /// Reads the bytes.
-    ///
-    /// # Errors
-    /// The frame is cut short.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
         let frame: Vec<u8> = serde_bytes::deserialize(from)?;
         record_marker(Level::for_frame(&frame));
@@ -177,8 +175,9 @@ impl InnerFrame {
     }
 }
 
-/// [`InnerFrame`] of a log entry. A daemon of the lowest level would skip an entry that it cannot read; this way it can neither
-/// receive one, nor start from a disk with one.
+/// [`InnerFrame`] for a log entry. A daemon of the lowest level would skip an entry that it cannot
+/// read. Because the outer frame gets the entry's level, that daemon can neither receive such an
+/// entry nor start from a disk that has one.
 pub mod entry_frame {
     use super::{Deserializer, InnerFrame, Mutant, Serializer, mutant};
 

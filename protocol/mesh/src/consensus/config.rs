@@ -1,4 +1,4 @@
-//! Constants of the consensus, and the settings that its owner may choose.
+//! Timing constants and limits of the consensus, and the configuration of a voter.
 
 use core::time::Duration;
 
@@ -9,63 +9,63 @@ use baton_base::limits::LOG_TAIL_ENTRIES;
 /// Duration of one tick of the raft-rs clock.
 pub const TICK: Duration = Duration::from_millis(100);
 
-/// Ticks without a message from the leader after which a voter may start an election. The timeout is drawn from this to
-/// twice this, 1 s to 2 s. A leader that hears no quorum for this long steps down.
+/// Ticks without a message from the leader after which a voter may start an election. The actual
+/// timeout is random, between one and two times this value (1 s to 2 s). A leader that hears from
+/// no quorum for this long steps down.
 pub const ELECTION_TICKS: usize = 10;
 
-/// Ticks between two heartbeats of a leader. Five fit into the shortest election timeout, so that a few late ones cause
-/// no election.
+/// Ticks between two heartbeats of a leader. Five fit into the shortest election timeout, so that a
+/// few late ones cause no election.
 pub const HEARTBEAT_TICKS: usize = 2;
 
-/// Ticks made up for after a late wake-up. More would only start one election after another before the waiting messages
-/// are read.
+/// Maximum number of missed ticks that are replayed after a late wake-up. More would only start one
+/// election after another before the waiting messages are read.
 pub const TICKS_PER_WAKE_MAX: u64 = ELECTION_TICKS as u64;
 
-/// Silence after which a voter counts as not recently active.
+/// Time without a message after which a voter does not count as recently active.
 pub const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Ticks that a follower has to fetch a snapshot before the leader offers one again. Without this limit, a lost offer
-/// would leave the follower stuck forever.
+/// Ticks that a follower has to fetch a snapshot before the leader offers one again. Without this
+/// limit, a lost offer would leave the follower stuck forever.
 pub const SNAPSHOT_TIMEOUT_TICKS: u32 = 300;
 
 /// Bytes of commands in one append message. A single larger command is still sent.
 pub const APPEND_BYTES: u64 = 256 * 1024;
 
-/// Entries in one append message. More cannot fit into [`APPEND_BYTES`], because raft-rs counts at least four bytes for
-/// each.
+/// Entries in one append message. More cannot fit into [`APPEND_BYTES`], because raft-rs counts at
+/// least four bytes for each.
 pub const APPEND_ENTRIES_MAX: usize = 64 * 1024;
 
-/// Append messages sent to one voter before it answers.
+/// Maximum number of unacknowledged append messages to one voter.
 pub const APPENDS_IN_FLIGHT: usize = 64;
 
 /// Bytes of proposals that wait on a leader to be committed.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Proposals whose outcome is still open.
+/// Maximum number of proposals whose outcome is still open.
 pub const PROPOSALS_MAX: usize = 1_024;
 
-/// How far the term of a message may exceed the receiver's own term. Elections raise the term by a few at a time. One
-/// message with the highest term would prevent every later election.
+/// How far the term of a message may exceed the receiver's own term. Elections raise the term by a
+/// few at a time. One message with the highest term would prevent every later election.
 pub const TERM_STEP_MAX: u64 = 1 << 32;
 
 /// Bytes of the largest snapshot that a voter fetches.
 pub const SNAPSHOT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// Messages and batches that may wait for the disk before a voter ignores new messages. Otherwise a disk that hangs
-/// would fill the memory with answers.
+/// Number of messages and batches that may wait for the disk before a voter ignores new messages.
+/// Otherwise a hanging disk would fill the memory with responses.
 pub const OUTBOX_MAX: usize = 4_096;
 
 /// Voters and learners in one membership.
 pub const MEMBERS_MAX: usize = 64;
 
-/// Voters remembered, past members included. A voter that was away then recognizes its successors, and a removed one
-/// still gets an answer.
+/// Maximum number of voter addresses remembered, past members included. A voter that was offline
+/// then recognizes its successors, and a removed voter still gets a response.
 pub const VOTER_ADDRESSES_MAX: usize = 256;
 
 /// A leader takes no more proposals if its log is this many times longer than `snapshot_interval`.
 pub const TAIL_FACTOR: u64 = 4;
 
-/// Settings that the owner of a voter chooses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VoterConfig {
     /// Seed of the election timeouts. Two voters may share it, because their ids are mixed in.
@@ -77,7 +77,7 @@ pub struct VoterConfig {
 }
 
 impl VoterConfig {
-    /// Uses the default distances.
+    /// Uses the default snapshot interval.
     pub fn new(seed: u64) -> Self {
         Self::with_tail(seed, LOG_TAIL_ENTRIES)
     }
@@ -93,8 +93,8 @@ impl VoterConfig {
         self.snapshot_interval.saturating_mul(TAIL_FACTOR).saturating_add(self.retained_entries)
     }
 
-    /// Converts to the configuration of raft-rs. Pre-vote and the quorum check keep an isolated voter from disturbing
-    /// the others. Reads use no leases, because permits are log entries.
+    /// Converts to the configuration of raft-rs. Pre-vote and the quorum check keep an isolated
+    /// voter from disturbing the others. Reads use no leases, because permits are log entries.
     pub(super) fn to_raft(&self, id: VoterId, applied: u64) -> RaftConfig {
         RaftConfig {
             id: id.0,

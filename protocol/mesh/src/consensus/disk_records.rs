@@ -1,4 +1,5 @@
-//! Formats of the data that a voter keeps on disk, and their reading after a restart.
+//! On-disk records of a voter: their formats, and how they are read back and validated after a
+//! restart.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,8 +14,8 @@ use baton_base::codec::{self, DecodeError};
 use baton_base::disk::{DiskKey, DiskValue, Write};
 use baton_base::id::{LogIndex, NodeId, Term, VoterId};
 
-/// Why a voter could not be restored from its disk. Its node does not start then, because the disk may have lost more.
-/// The others replace the voter by one with a new id.
+/// Why a voter could not be restored from its disk. The node then does not start, because the disk
+/// may have lost other data too. The other voters replace this one by a voter with a new id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
     /// The disk holds no voter.
@@ -58,7 +59,8 @@ struct HardState {
     commit: LogIndex,
 }
 
-/// State on disk that binds a voter. The simulator uses it to check that every promise is backed by the disk.
+/// What a voter's disk records about its vote and its log. The simulator uses it to check that the
+/// disk backs every promise in a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DurableVoterState {
     /// Last term that the voter knows of.
@@ -95,8 +97,8 @@ pub(super) fn write_entry(entry: &LogEntry) -> Write {
     (DiskKey::Entry(entry.index), Some(codec::encode(entry).into()))
 }
 
-/// Returns the write of a snapshot: the length of the metadata frame, that frame, the bytes. The bytes may exceed the
-/// size limit of a frame.
+/// Returns the write for a snapshot: the length of the metadata frame, the metadata frame, and then
+/// the raw data. The data is not in a frame, because it may exceed the size limit of a frame.
 pub(super) fn write_snapshot(meta: &SnapshotMeta, data: &[u8]) -> Write {
     let frame = codec::encode(meta);
     let mut value = (frame.len() as u64).to_le_bytes().to_vec();
@@ -191,8 +193,9 @@ fn read_entries(
     Ok(entries)
 }
 
-/// Returns the index and term of the entry before the first one. If entries reach below the snapshot, the lowest of
-/// them takes that role, because no term before it is known.
+/// Returns the index and term of the entry that precedes the log. If the stored entries reach below
+/// the snapshot, the lowest one is removed and takes that role, because the term before it is
+/// unknown.
 fn take_log_base(
     entries: &mut VecDeque<RaftEntry>,
     snapshot: Option<&SnapshotMeta>,

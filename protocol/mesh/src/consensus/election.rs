@@ -1,15 +1,16 @@
 //! Election timeouts, drawn from our own seed so that a run can be repeated.
 //!
-//! raft-rs draws a timeout from its own generator whenever its state changes. Each call that could do so is followed by
-//! an overwrite of that timeout, before a tick can read it.
+//! raft-rs draws a timeout from its own generator whenever its state changes. Each call that could
+//! do so is followed by an overwrite of that timeout, before a tick can read it.
 
 use super::config::ELECTION_TICKS;
 use super::raft_types::{RawNode, Storage};
 use baton_base::id::VoterId;
 use baton_base::rng::Rng;
 
-/// Draws the election timeouts of one voter from the seed, the voter's id, the term and the attempts since its start.
-/// Counting attempts gives two survivors different timeouts even in the same term.
+/// Draws the election timeouts of one voter from the seed, the voter's id, the term and the
+/// attempts since its start. Counting attempts gives two survivors different timeouts even in the
+/// same term.
 #[derive(Debug)]
 pub(super) struct ElectionTimeout {
     seed: u64,

@@ -1,5 +1,5 @@
-//! Log entries in a format of our own, as they are stored, sent and handed out. The parser of raft-rs never sees a byte
-//! that a peer chose.
+//! Log entries in baton's own format, as they are stored, sent and applied. With this format, the
+//! parser of raft-rs never sees a byte that a peer chose.
 
 use protobuf::Message as _;
 use serde::{Deserialize, Serialize};
@@ -26,13 +26,13 @@ pub(super) enum EntryBody {
     Change(VoterChange),
 }
 
-/// Entry of raft-rs that cannot be converted. Such an entry never comes from a peer, because peers send [`LogEntry`].
+/// Entry of raft-rs that cannot be converted. Such an entry never comes from a peer, because peers
+/// send [`LogEntry`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the entry at {0} cannot be read")]
 pub(super) struct UnreadableEntry(pub LogIndex);
 
 impl LogEntry {
-    /// Returns the command, if there is one.
     pub fn command(&self) -> Option<&[u8]> {
         match &self.body {
             EntryBody::Command(command) => Some(command),

@@ -1,4 +1,6 @@
-//! Inputs and outputs of a voter.
+//! Inputs and outputs of the [`Voter`](super::Voter) state machine.
+//!
+//! The owner is the code that drives the voter and applies its committed entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,41 +10,30 @@ use super::voter_set::{VoterChangeError, VoterSet};
 use baton_base::disk::{WriteBatch, WriteToken};
 use baton_base::id::{ChunkHash, LogIndex, NodeId, Term, VoterId};
 
-/// Input of a voter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
     /// The time returned by [`poll_timeout`](baton_base::machine::Machine::poll_timeout) has come.
     Timeout,
     /// Appends a command to the log. Answered by [`Output::Committed`] or [`Output::Rejected`].
     Propose {
-        /// Handle chosen by the caller, repeated in the answers.
+        /// Handle chosen by the caller, repeated in the resulting output.
         handle: u64,
         /// Bytes of the command: not empty, at most `COMMAND_BYTES_MAX`.
         command: Vec<u8>,
     },
     /// A message arrived from an authenticated node.
-    Message {
-        /// The sending node.
-        from: NodeId,
-        /// The message.
-        message: VoterMessage,
-    },
+    Message { from: NodeId, message: VoterMessage },
     /// A batch is durable, and so are all batches before it.
     Persisted(WriteToken),
     /// A connection to this node opened, which begins a new session.
     PeerConnected(NodeId),
     /// The connection to this node was lost, perhaps with messages in it.
     PeerLost(NodeId),
-    /// Nodes on which voters live, according to the fleet's roster. A voter that is new or was away learns the ids of
-    /// the others only from this.
+    /// The node of each voter, according to the roster in the cluster state. A voter that is new or
+    /// was offline has no other way to learn the ids of the other voters.
     VoterAddresses(BTreeMap<VoterId, NodeId>),
     /// Adds this node as a learner, under an id that no voter has ever had.
-    AddLearner {
-        /// Id of the new voter.
-        voter: VoterId,
-        /// Node of the new voter.
-        node: NodeId,
-    },
+    AddLearner { voter: VoterId, node: NodeId },
     /// Promotes learners to voters and removes members, in one joint step.
     ReplaceVoters {
         /// Learners to promote.
@@ -50,14 +41,14 @@ pub enum Input {
         /// Voters or learners to remove.
         remove: Vec<VoterId>,
     },
-    /// Answer to [`Output::CreateSnapshot`].
+    /// Response to [`Output::CreateSnapshot`].
     SnapshotReady {
         /// Index from the request.
         index: LogIndex,
         /// State machine right after that entry.
         data: Vec<u8>,
     },
-    /// Answer to [`Output::FetchSnapshot`].
+    /// Response to [`Output::FetchSnapshot`].
     SnapshotFetched {
         /// Index from the request.
         index: LogIndex,
@@ -74,20 +65,18 @@ pub enum Input {
 /// Output of a voter, to be carried out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Writes a batch. [`Input::Persisted`] confirms it once it is durable. Batches are written in order.
+    /// Writes a batch. [`Input::Persisted`] confirms it once it is durable. Batches are written in
+    /// order.
     Persist(WriteBatch),
     /// Sends a message. Everything that it depends on is durable.
     Send {
         /// Node on which the receiving voter lives.
         to: NodeId,
-        /// Message to send.
         message: VoterMessage,
     },
     /// Next committed entry of the log, in order and once per start of the voter.
     Committed {
-        /// Index of the entry.
         index: LogIndex,
-        /// Content of the entry.
         entry: CommittedEntry,
         /// Handle of the proposal, if the entry was proposed here.
         handle: Option<u64>,
@@ -96,16 +85,16 @@ pub enum Output {
     Rejected {
         /// The caller's handle.
         handle: u64,
-        /// The reason.
         reason: ProposalRejection,
         /// Node of the current leader, if known.
         leader: Option<NodeId>,
     },
-    /// The membership change was not proposed. A proposed change gets no answer: it is made once [`Output::Committed`]
-    /// hands out its entry.
+    /// The membership change was not proposed. A successful proposal has no output of its own: the
+    /// change takes effect once [`Output::Committed`] delivers its entry.
     ChangeRejected(VoterChangeError),
-    /// Requests a snapshot of the state machine right after this entry, the last one handed out. A state machine that
-    /// has already received later entries another way does not answer, and is asked again later.
+    /// Requests a snapshot of the state machine right after this entry, which is the last one
+    /// delivered. A state machine that has already received later entries another way does not
+    /// respond, and gets a new request later.
     CreateSnapshot {
         /// Index of the entry.
         at: LogIndex,
@@ -132,11 +121,11 @@ pub enum Output {
     },
     /// The role has changed.
     Role(VoterRole),
-    /// An unknown voter sent a message. If the roster lists it, the owner answers with [`Input::VoterAddresses`].
+    /// An unknown voter sent a message. If the roster lists that voter, the owner responds with
+    /// [`Input::VoterAddresses`].
     UnknownVoter {
         /// Voter named as the sender.
         voter: VoterId,
-        /// The sending node.
         node: NodeId,
     },
     /// The voter has hit an unrecoverable error and has stopped. The node goes on without it.
@@ -154,14 +143,10 @@ pub enum CommittedEntry {
     Nothing,
 }
 
-/// Current role of a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoterRole {
-    /// Leader that has handed out everything committed before its term.
-    Leader {
-        /// The term.
-        term: Term,
-    },
+    /// Leader that has delivered all entries committed before its term.
+    Leader { term: Term },
     /// Follower. Learners and removed voters have this role too.
     Follower {
         /// Node of the leader, if known.

@@ -120,7 +120,8 @@ impl Voter {
         }
     }
 
-    /// Transfers leadership to the most advanced of the remaining voters. Recently active ones come first.
+    /// Transfers leadership to the most advanced of the remaining voters. Recently active ones come
+    /// first.
     fn transfer_leadership(&mut self, except: &[VoterId]) {
         if self.raft.raft.lead_transferee.is_some() {
             return;

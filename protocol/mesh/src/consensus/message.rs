@@ -1,7 +1,7 @@
 //! Messages between voters, in a format of our own, and their conversion to and from raft-rs.
 //!
-//! Messages that a voter must never accept from another one (proposals, read requests, internal messages of raft-rs)
-//! have no representation here, so that no peer can send them.
+//! Messages that a voter must never accept from another one (proposals, read requests, internal
+//! messages of raft-rs) have no representation here, so that no peer can send them.
 
 use serde::{Deserialize, Serialize};
 
@@ -67,12 +67,15 @@ pub(super) enum MessageBody {
         commit: u64,
     },
     RequestVote {
+        /// Whether this is a Raft pre-vote, which does not change any term.
         trial: bool,
+        /// Whether the election results from a leadership transfer.
         transfer: bool,
         last: LogPosition,
         commit: LogPosition,
     },
     Vote {
+        /// Whether this responds to a Raft pre-vote.
         trial: bool,
         granted: bool,
         commit: LogPosition,
@@ -99,12 +102,10 @@ pub enum VoterPromise {
 }
 
 impl VoterMessage {
-    /// Returns the sender's term.
     pub fn term(&self) -> Term {
         Term(self.term)
     }
 
-    /// Returns the promise in this message, if any.
     pub fn promise(&self) -> Option<VoterPromise> {
         match &self.body {
             MessageBody::Appended { index, .. } => Some(VoterPromise::HasLog(LogIndex(*index))),

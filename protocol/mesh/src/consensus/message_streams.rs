@@ -1,8 +1,9 @@
 //! Message streams between pairs of voters, in order and without repeats.
 //!
-//! Old messages that arrive late can mislead raft-rs about what a follower has (raft-rs issue 557). So each message
-//! carries the sender's session and a number within it. The session grows with each connection and each restart of the
-//! sender. A message that is not newer than the last one is dropped; raft-rs treats it as lost.
+//! Old messages that arrive late can mislead raft-rs about what a follower has (raft-rs issue 557).
+//! So each message carries the sender's session and a number within it. The session grows with each
+//! connection and each restart of the sender. A message that is not newer than the last one is
+//! dropped; raft-rs treats it as lost.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,14 @@
-//! Replicated log, its voters and their replacement: a facade over raft-rs.
+//! The replicated Raft log and its voters: a facade over raft-rs.
 //!
-//! Only this module uses raft-rs. [`Voter`] has the interface of every state machine of this crate; [`Input`] and
-//! [`Output`] describe what it does. Three rules hold throughout:
+//! A voter is a node's Raft instance. Only this module uses raft-rs. [`Voter`] is a sans-I/O state
+//! machine like the others in this crate; [`Input`] and [`Output`] describe what it does. Three
+//! rules hold throughout:
 //!
-//! - A voter sends nothing that a crash could undo: messages wait in the outbox for their [`Output::Persist`].
-//! - Bytes from a peer never reach the parser of raft-rs, and no peer speaks for another.
-//! - A panic in raft-rs ends the voter, not the node.
+//! - A voter sends nothing that a crash could undo: messages wait in the outbox for their
+//!   [`Output::Persist`].
+//! - Bytes from a peer never reach the parser of raft-rs, and no peer can send on behalf of
+//!   another.
+//! - A panic in raft-rs stops the voter, not the node.
 
 mod config;
 mod disk_records;

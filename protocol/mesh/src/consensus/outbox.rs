@@ -1,4 +1,5 @@
-//! Outbox: holds back messages and completed raft-rs steps until the batch that they depend on is durable.
+//! Outbox: holds back messages and completed raft-rs steps until the batch that they depend on is
+//! durable.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,11 +16,11 @@ pub(super) struct PendingStep {
     pub ready: Option<u64>,
     /// Term that becomes durable with this step.
     pub term: u64,
-    /// Messages to send after that.
+    /// Messages to send once the step is durable.
     pub messages: Vec<RaftMessage>,
-    /// Committed entries to apply after that.
+    /// Committed entries to apply once the step is durable.
     pub committed: Vec<RaftEntry>,
-    /// Snapshot to install after that.
+    /// Snapshot to install once the step is durable.
     pub install: Option<(SnapshotMeta, Arc<[u8]>)>,
 }
 
@@ -57,9 +58,11 @@ impl Outbox {
         self.waiting.iter().any(|(_, step)| !step.committed.is_empty())
     }
 
-    /// Returns the highest term whose vote survives a crash. A leader sends nothing before its term is durable. A sole
-    /// voter wins without asking anyone: after a crash it could win the same term again, or vote for another voter in
-    /// it.
+    /// Returns the highest term whose vote survives a crash.
+    ///
+    /// A leader sends nothing before its term is durable. A sole voter wins an election without
+    /// asking anyone, so after a crash it could otherwise win the same term again, or vote for
+    /// another voter in that term.
     pub(super) fn durable_term(&self) -> u64 {
         self.durable_term
     }
@@ -72,8 +75,8 @@ impl Outbox {
         WriteBatch { token, writes }
     }
 
-    /// Adds a step without writes, which completes together with the step before it. Returns the step if none is
-    /// waiting.
+    /// Adds a step without writes, which completes together with the step before it. Returns the
+    /// step if none is waiting.
     pub(super) fn join(&mut self, step: PendingStep) -> Option<PendingStep> {
         let Some((_, last)) = self.waiting.back_mut() else { return Some(step) };
         last.ready = step.ready.or(last.ready);

@@ -1,4 +1,4 @@
-//! Messages from other voters, and lost connections to them.
+//! Validates messages from other voters and passes them to raft-rs. Also handles lost connections.
 
 use super::config::TERM_STEP_MAX;
 use super::event::{DropReason, Output};
@@ -31,7 +31,7 @@ impl Voter {
         }
     }
 
-    /// Checks a message. A node may speak only for the voters that live on it.
+    /// Validates a message. A node may send only on behalf of the voters that it hosts.
     fn validate(&mut self, from: NodeId, message: &VoterMessage) -> Result<(), DropReason> {
         let voter_node = self.addresses.node(message.from).ok_or(DropReason::UnknownSender)?;
         if voter_node != from || message.from == self.id {
@@ -52,17 +52,19 @@ impl Voter {
         if self.outbox.is_full() {
             return Err(DropReason::Busy);
         }
-        // To start an election, raft-rs reads log entries that the pending snapshot has already replaced.
+        // To start an election, raft-rs reads log entries that the pending snapshot has already
+        // replaced.
         if message.body == MessageBody::TimeoutNow && self.outbox.is_installing_snapshot() {
             return Err(DropReason::Busy);
         }
         Ok(())
     }
 
-    /// Returns whether term and commit index are plausible.
+    /// Returns whether the term and the commit index are plausible.
     ///
-    /// raft-rs treats a message of term 0 as its own, and panics at a commit index beyond the end of its log. The panic
-    /// is wanted if a voter sent the index: this log has then lost entries, and its voter must be replaced.
+    /// raft-rs treats a message of term 0 as a local one, and panics at a commit index beyond the
+    /// end of its log. That panic is intended if a voting member sent the index: the local log has
+    /// then lost entries, and this voter must be replaced.
     fn is_plausible(&self, from: NodeId, message: &VoterMessage) -> bool {
         let (raft, term) = (&self.raft.raft, message.term);
         let highest = raft.term.saturating_add(TERM_STEP_MAX);

@@ -1,4 +1,4 @@
-//! The only list of raft-rs types in use, renamed where they clash with local names.
+//! Re-exports all raft-rs types that this module uses, renamed where they clash with local names.
 
 pub(super) use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,

@@ -1,4 +1,5 @@
-//! Processing of each raft-rs step: write, send, apply. This file decides which effect waits for which write.
+//! Processes each `Ready` of raft-rs: write, send, apply. This file decides which effect waits for
+//! which write.
 
 use super::disk_records::{write_entry, write_hard_state, write_snapshot};
 use super::entry::{EntryBody, LogEntry};
@@ -14,7 +15,6 @@ use baton_base::id::{LogIndex, VoterId};
 use baton_base::mutant::{self, Mutant};
 
 impl Voter {
-    /// Processes everything that raft-rs has ready.
     pub(super) fn process_ready(&mut self) {
         self.election.apply_to(&mut self.raft);
         if self.is_bootstrapping() {
@@ -43,8 +43,9 @@ impl Voter {
             ..PendingStep::default()
         };
         let Some(mut writes) = self.record(&ready, &mut step) else { return };
-        // Voters stop for good once they hear that they were removed. So nobody may hear of such a commit before it is durable here.
-        // After a crash, this voter would need their votes again.
+        // Voters stop permanently once they learn that they were removed. So no voter may learn of
+        // such a commit before it is durable here: after a crash, this voter would need their votes
+        // again.
         let removes_voters = leads && self.members.is_joint() && committed.iter().any(is_change);
         if removes_voters && writes.is_empty() {
             writes.push(write_hard_state(&self.raft.raft.hard_state()));
@@ -55,8 +56,8 @@ impl Voter {
         }
         self.raft.advance_append_async(ready);
 
-        // A leader may send before its own disk has synced: raft-rs counts the leader only once its entries are
-        // durable. Its term must be durable first, though: see `Outbox::durable_term`.
+        // A leader may send before its own disk has synced: raft-rs counts the leader only once its
+        // entries are durable. Its term must be durable first, though: see `Outbox::durable_term`.
         let may_send = leads && !holds_back && self.outbox.durable_term() == step.term;
         if may_send || mutant::active(Mutant::SkippedSync) {
             let messages = std::mem::take(&mut step.messages);
@@ -68,8 +69,8 @@ impl Voter {
         }
     }
 
-    /// Adds new entries and snapshots to the log in memory, and returns the writes for them. Returns `None` if the
-    /// voter had to stop.
+    /// Adds new entries and snapshots to the log in memory, and returns the writes for them.
+    /// Returns `None` if the voter had to stop.
     fn record(&mut self, ready: &Ready, step: &mut PendingStep) -> Option<Vec<Write>> {
         let mut writes = Vec::new();
         if !ready.snapshot().is_empty() {
@@ -93,15 +94,16 @@ impl Voter {
                 }
             }
         }
-        // A new commit index alone is not worth a sync, but every other write includes it: a log that holds a
-        // membership change must also record that the previous change was committed.
+        // A new commit index alone is not worth a sync, but every other write includes it: a log
+        // that holds a membership change must also record that the previous change was committed.
         if !writes.is_empty() || ready.must_sync() {
             writes.push(write_hard_state(&self.raft.raft.hard_state()));
         }
         Some(writes)
     }
 
-    /// Hands out the batch that `step` waits for. A step without writes waits for the batches before it.
+    /// Emits the batch that `step` waits for. A step without writes waits for the batches before
+    /// it.
     pub(super) fn persist(&mut self, step: PendingStep, writes: Vec<Write>) {
         if !writes.is_empty() {
             let batch = self.outbox.push(step, writes);
@@ -222,7 +224,6 @@ fn is_change(entry: &RaftEntry) -> bool {
     LogEntry::from_raft(entry).is_ok_and(|entry| matches!(entry.body, EntryBody::Change(_)))
 }
 
-/// Adds the deletion of the entries in `removed` to a batch.
 pub(super) fn delete_entries(writes: &mut Vec<Write>, removed: RemovedEntries) {
     writes.extend(removed.map(|index| (DiskKey::Entry(LogIndex(index)), None)));
 }

@@ -1,8 +1,9 @@
-//! The remains of a removed voter: the knowledge that its removal is committed.
+//! What remains of a voter after its removal: it only reports that the removal is committed.
 //!
-//! The leader may be lost after it has told the removed voters of the commit, and before it has told the others. These then
-//! still need votes from the old set, and nobody is left to give them. So a removed voter answers each call for an election
-//! with a refusal that names the commit. raft-rs takes it over if the caller's log has that entry.
+//! The leader may fail after it has notified the removed voters of the commit, but before it has
+//! notified the remaining voters. The remaining voters then still need votes from the old set, and
+//! nobody is left to give them. So a removed voter rejects each vote request and includes its
+//! commit index. raft-rs adopts that index if the candidate's log has the entry.
 
 use super::message::{LogPosition, MessageBody, VoterMessage};
 use super::message_streams::MessageStreams;
@@ -18,7 +19,7 @@ pub struct RemovedVoter {
 }
 
 impl Voter {
-    /// Ends a voter that the log has removed.
+    /// Shuts down a voter that the log has removed.
     pub fn into_removed(self) -> RemovedVoter {
         let (index, term) = self.raft.raft.raft_log.commit_info();
         RemovedVoter { id: self.id, commit: LogPosition { index, term }, streams: self.streams }
@@ -26,13 +27,15 @@ impl Voter {
 }
 
 impl RemovedVoter {
-    /// Returns the answer to a voter on the node `from` that calls for an election, and has missed the commit.
+    /// Returns the response to a vote request from the node `from`, if the candidate has missed the
+    /// commit.
     pub fn respond(&mut self, from: NodeId, message: &VoterMessage) -> Option<VoterMessage> {
         let MessageBody::RequestVote { trial, commit, .. } = message.body else { return None };
         if message.to != self.id || commit.index >= self.commit.index {
             return None;
         }
-        // A trial names the term that the caller would begin. The answer must not make it leave its present one.
+        // A pre-vote (`trial`) names the term that the candidate would start. The response must not
+        // make the candidate leave its current term.
         let term = message.term.saturating_sub(trial.into());
         let (session, number) = self.streams.next(from);
         let body = MessageBody::Vote { trial, granted: false, commit: self.commit };

@@ -1,6 +1,8 @@
-//! Snapshots. Local ones allow the log to be compacted; the leader's replace entries that it no longer has. Only the
-//! hash and length pass through raft-rs. The bytes are fetched like any other content, verified, made durable, and then
-//! installed.
+//! Creating and fetching Raft snapshots.
+//!
+//! A local snapshot allows the log to be compacted. A snapshot from the leader replaces entries
+//! that the leader has already compacted. Only the hash and length pass through raft-rs. The bytes
+//! are fetched like any other content, verified, made durable, and then installed.
 
 use std::sync::Arc;
 
@@ -37,9 +39,9 @@ impl Voter {
         self.raft.store().latest_snapshot()
     }
 
-    /// Requests a snapshot if the log has grown long, or if the latest one is too old for a member. The state machine
-    /// may be ahead of this log and not answer, so each later entry repeats the request. Otherwise the log would fill
-    /// up and take no more proposals.
+    /// Requests a snapshot if the log has grown long, or if the latest one is too old for a member.
+    /// The state machine may be ahead of this log and not answer, so each later entry repeats the
+    /// request. Otherwise the log would fill up and take no more proposals.
     pub(super) fn request_snapshot_if_due(&mut self) {
         let applied = self.applied();
         let last = self.raft.store().snapshot_index();
@@ -84,8 +86,8 @@ impl Voter {
         term >= raft.term && meta.index.0 > raft.raft_log.committed && !has_it
     }
 
-    /// Requests the bytes of the snapshot in `offer`. Each offer repeats the request, because a broken stream may have
-    /// ended the previous fetch.
+    /// Requests the bytes of the snapshot in `offer`. Each offer repeats the request, because a
+    /// broken stream may have ended the previous fetch.
     pub(super) fn fetch(&mut self, from: NodeId, offer: VoterMessage) {
         let MessageBody::Snapshot(meta) = &offer.body else { return };
         let meta = meta.clone();
@@ -103,7 +105,8 @@ impl Voter {
             self.count_dropped(DropReason::Unrequested);
             return self.report_snapshot_lost(&offer);
         }
-        // The log may have moved past this snapshot meanwhile. raft-rs then only reports its position.
+        // The log may have moved past this snapshot meanwhile. raft-rs then only reports its
+        // position.
         if self.must_fetch(offer.term, &meta) {
             self.incoming_snapshot = Some((meta, data.into()));
         }

@@ -1,5 +1,7 @@
-//! Log in memory, as raft-rs reads it. Everything in it is also in a batch that has been handed out. The outbox knows
-//! which batches are durable.
+//! The in-memory log, as raft-rs reads it.
+//!
+//! Everything in it has also been emitted in a write batch. The outbox tracks which of those
+//! batches are durable.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -14,7 +16,7 @@ use super::raft_types::{
 use baton_base::id::{LogIndex, VoterId};
 use baton_base::limits::LOG_TAIL_BYTES;
 
-/// End of the log and the latest snapshot.
+/// Tail of the log and the latest snapshot.
 #[derive(Debug, Default)]
 pub(super) struct LogStore {
     /// Hard state at startup. raft-rs keeps its own copy from then on.
@@ -93,7 +95,8 @@ impl LogStore {
 
     /// Replaces the whole log by a snapshot from the leader.
     pub(super) fn install(&mut self, meta: SnapshotMeta, data: Arc<[u8]>) -> RemovedEntries {
-        // The entry at `before` may still be on disk, where `restore` looks for its term. Delete it too.
+        // The entry at `before` may still be on disk, where `restore` looks for its term. Delete it
+        // too.
         let removed = RangeInclusive::new(self.base.0, self.last());
         self.base = (meta.index.0, meta.term.0);
         self.entries.clear();
@@ -102,7 +105,8 @@ impl LogStore {
         removed
     }
 
-    /// Stores a local snapshot and drops entries before it, except the last `keep`, or fewer if they are large.
+    /// Stores a local snapshot and drops entries before it, except the last `keep`, or fewer if
+    /// they are large.
     pub(super) fn compact(
         &mut self,
         meta: SnapshotMeta,
@@ -169,7 +173,8 @@ impl Storage for LogStore {
         Ok(self.last())
     }
 
-    /// Refuses a snapshot without `to` as a member, because `to` would always reject it. A newer one is made first.
+    /// Refuses a snapshot without `to` as a member, because `to` would always reject it. A newer
+    /// one is made first.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<RaftSnapshot> {
         match &self.snapshot {
             Some((meta, _))

@@ -1,4 +1,5 @@
-//! Start of a voter that goes on alone, after the majority of the voters was lost.
+//! Takeover: one server starts a new log as its only voter, after the majority of the voters was
+//! lost.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,12 +20,11 @@ use baton_base::disk::Write;
 use baton_base::id::{ChunkHash, LogIndex, NodeId, Term, VoterId};
 use baton_base::time::Instant;
 
-/// Start of the new log.
+/// Parameters for the start of the new log.
 #[derive(Debug)]
 pub struct TakeoverStart {
-    /// Id of the voter, which no other one has had.
+    /// Id of the voter, which no other voter has had.
     pub voter: VoterId,
-    /// Node of the voter.
     pub node: NodeId,
     /// Log index of the state with which the voter starts.
     pub at: LogIndex,
@@ -37,8 +37,8 @@ pub struct TakeoverStart {
 }
 
 impl Voter {
-    /// Creates the only voter of a mesh that has lost the majority of its voters. `state_with` returns the replicated state
-    /// with the given voters.
+    /// Creates the only voter of a mesh that has lost the majority of its voters. `state_with`
+    /// returns the encoded replicated state for the given voter set.
     ///
     /// # Errors
     /// raft-rs refuses to start.

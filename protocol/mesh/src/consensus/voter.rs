@@ -1,4 +1,5 @@
-//! The voter: its creation, and the dispatch of its inputs. The files beside this one hold its parts.
+//! [`Voter`], a node's Raft instance: its constructors and the dispatch of its inputs. The sibling
+//! modules add further `impl Voter` blocks.
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
@@ -28,10 +29,11 @@ use baton_base::id::{LogIndex, NodeId, Term, VoterId};
 use baton_base::machine::Machine;
 use baton_base::time::Instant;
 
-/// Voter of the consensus: a facade over raft-rs.
+/// One node's Raft instance: a facade over raft-rs.
 ///
-/// A voter holds each message back until everything that the message depends on is durable. It hands out each committed
-/// entry once and in order. If raft-rs panics, the voter stops and its node goes on.
+/// A voter holds each message back until everything that the message depends on is durable. It
+/// delivers each committed entry once and in order. If raft-rs panics, the voter stops and its node
+/// keeps running.
 pub struct Voter {
     pub(super) id: VoterId,
     pub(super) config: VoterConfig,
@@ -68,8 +70,9 @@ enum VoterPhase {
 }
 
 impl Voter {
-    /// Creates the first voter of a new mesh. Its log begins with the entry that makes it the only voter, followed by
-    /// `command`. Both are in the first batch, so that a crash leaves all of it or nothing.
+    /// Creates the first voter of a new mesh. Its log starts with the entry that makes it the only
+    /// voter, followed by `command`. Both entries are in the first batch, so that a crash leaves
+    /// both or neither.
     ///
     /// # Errors
     /// `voter` is 0, or raft-rs refuses to start.
@@ -98,8 +101,8 @@ impl Voter {
         Ok(founder)
     }
 
-    /// Creates a voter on an empty disk. The leader must then add it as a learner. Until [`Input::VoterAddresses`] names the
-    /// other voters, it accepts no messages.
+    /// Creates a voter on an empty disk. The leader must then add it as a learner. Until
+    /// [`Input::VoterAddresses`] names the other voters, it accepts no messages.
     ///
     /// # Errors
     /// `voter` is 0.
@@ -115,11 +118,12 @@ impl Voter {
         Ok(joiner)
     }
 
-    /// Restores a voter after a restart from the batches on its disk. It hands out its snapshot, if it has one, and
-    /// then the committed entries after it.
+    /// Restores a voter from its disk after a restart. The voter emits its snapshot, if it has one,
+    /// and then the committed entries after it.
     ///
     /// # Errors
-    /// The stored data is unreadable or contradicts itself. The voter must then be replaced by one with a new id.
+    /// The stored data is unreadable or inconsistent. The voter must then be replaced by one with a
+    /// new id.
     pub fn restore(
         config: VoterConfig,
         now: Instant,
@@ -187,22 +191,20 @@ impl Voter {
         self.catch_panic(Self::process_ready);
     }
 
-    /// Returns the id of this voter.
     pub fn id(&self) -> VoterId {
         self.id
     }
 
-    /// Returns the current role.
     pub fn role(&self) -> VoterRole {
         self.role
     }
 
-    /// Returns the membership after the last entry that was handed out.
+    /// Returns the membership after the last applied entry.
     pub fn membership(&self) -> &VoterSet {
         &self.members
     }
 
-    /// Returns the last entry that was handed out or is in a snapshot.
+    /// Returns the index of the last entry that was applied or is in a snapshot.
     pub fn applied(&self) -> LogIndex {
         LogIndex(self.raft.raft.raft_log.applied())
     }
@@ -231,7 +233,6 @@ impl Voter {
         *self.dropped.entry(reason).or_default() += 1;
     }
 
-    /// Adopts a new membership.
     pub(super) fn set_members(&mut self, members: VoterSet) {
         self.addresses.update_from_log(&members);
         self.members = members;
@@ -242,12 +243,14 @@ impl Voter {
         self.streams.retain(|voter| addresses.node(voter).is_some());
     }
 
-    /// Returns whether raft-rs considers this voter the leader, whatever it has handed out.
+    /// Returns whether raft-rs considers this voter the leader, even if it has not applied the
+    /// entries of earlier terms yet.
     pub(super) fn is_raft_leader(&self) -> bool {
         self.raft.raft.state == StateRole::Leader
     }
 
-    /// Starts the founder once its first entry is durable. It runs for leader at once.
+    /// Starts the first voter of a mesh once its first entry is durable. The voter runs for leader
+    /// at once.
     pub(super) fn finish_bootstrap(&mut self) {
         self.phase = VoterPhase::Running;
         self.process_ready();
@@ -257,7 +260,7 @@ impl Voter {
         }
     }
 
-    /// Runs `step`. A panic in raft-rs ends this voter and nothing else.
+    /// Runs `step`. A panic in raft-rs stops this voter and nothing else.
     fn catch_panic(&mut self, step: impl FnOnce(&mut Self)) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| step(self))) {
             self.fail(panic_text(panic.as_ref()));
@@ -309,8 +312,8 @@ impl Voter {
     }
 
     fn tick(&mut self) {
-        // A voter with unsynced writes must not run for leader: raft-rs assumes that the log of a sole voter is durable
-        // when it wins.
+        // A voter with unsynced writes must not run for leader: raft-rs assumes that the log of a
+        // sole voter is durable when it wins.
         if !self.is_raft_leader() && !self.outbox.is_empty() {
             return;
         }
@@ -380,7 +383,8 @@ impl Machine for Voter {
     }
 }
 
-/// Creates the raft-rs node, which panics if the stored state contradicts itself.
+/// Creates the raft-rs node. raft-rs panics if the stored state is inconsistent, and this function
+/// turns that panic into an error.
 fn new_raw_node(
     config: &VoterConfig,
     id: VoterId,

@@ -1,4 +1,5 @@
-//! Address book of the voters. An id never moves to a second node, so a known address stays valid.
+//! Maps voter ids to the nodes that host them. An id never moves to a second node, so a known
+//! address stays valid.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ impl VoterAddresses {
         self.nodes.iter().filter(|(_, on)| **on == node).map(|(voter, _)| *voter).collect()
     }
 
-    /// Takes over the addresses in the log, which outrank others.
+    /// Adopts the addresses from the log, which override addresses from any other source.
     pub(super) fn update_from_log(&mut self, members: &VoterSet) {
         for (voter, _) in members.all() {
             self.nodes.remove(&voter);
@@ -29,8 +30,8 @@ impl VoterAddresses {
         self.learn(members.all(), members);
     }
 
-    /// Adds addresses of unknown voters; known ones do not change. When the book is full, it drops the lowest id that
-    /// is not in `members`, which is the oldest.
+    /// Adds the addresses of unknown voters; known addresses do not change. When the map is full,
+    /// the lowest id that is not in `members` is evicted, because it is the oldest.
     pub(super) fn learn(
         &mut self,
         voters: impl IntoIterator<Item = (VoterId, NodeId)>,

@@ -1,4 +1,7 @@
-//! Voters and learners, and changes to them.
+//! The Raft membership (voters and learners), and changes to it.
+//!
+//! A replacement uses Raft's joint consensus: during the joint step, commits need a majority of
+//! both the old and the new voters.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +21,8 @@ pub struct VoterSet {
     pub voters: BTreeMap<VoterId, NodeId>,
     /// Learners, which receive the log but do not vote yet.
     pub learners: BTreeMap<VoterId, NodeId>,
-    /// Voters before the replacement that is in progress. Commits need their majority as well. Empty otherwise.
+    /// Voters before the replacement that is in progress. Commits need their majority as well.
+    /// Empty otherwise.
     pub outgoing: BTreeMap<VoterId, NodeId>,
 }
 
@@ -92,7 +96,7 @@ pub enum VoterChangeError {
     /// Another change is in progress, or the leader has not committed an entry in its own term yet.
     #[error("another change is not finished")]
     Pending,
-    /// The change removes the leader, which transfers leadership first. Ask the next leader again.
+    /// The change removes the leader, which transfers leadership first. Retry with the next leader.
     #[error("the leader is to be removed and hands over first")]
     TransferringLeadership,
     /// The id is 0, belongs to a member, or has belonged to another node.
@@ -111,7 +115,7 @@ pub enum VoterChangeError {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum VoterChange {
-    /// First entry of every log, which makes the founder the only voter.
+    /// First entry of every log, which makes the founding node the only voter.
     Found { voter: VoterId, node: NodeId },
     /// Adds a member without a vote.
     AddLearner { voter: VoterId, node: NodeId },
@@ -130,7 +134,8 @@ impl VoterChange {
                 push_change(&mut change, *voter, ConfChangeType::AddLearnerNode);
             }
             Self::Replace { promote, remove } => {
-                // `Implicit` always uses a joint step and ends it automatically, even if only one voter changes.
+                // `Implicit` always uses a joint step and ends it automatically, even if only one
+                // voter changes.
                 change.set_transition(ConfChangeTransition::Implicit);
                 for voter in promote {
                     push_change(&mut change, *voter, ConfChangeType::AddNode);

@@ -1,4 +1,4 @@
-//! Messages between neighbors, and the inputs and outputs of a gossip.
+//! Gossip messages, and the inputs and outputs of the gossip state machine.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,76 +25,43 @@ pub enum GossipMessage {
     Head(LogHead),
     /// BLAKE3 hash of the sorted ids of all headers that the sender has, and its head.
     Digest([u8; 32], LogHead),
-    /// Releases whose headers the sender has. The receiver pulls those that it lacks.
+    /// Releases whose headers the sender has. The receiver pulls the ones that it is missing.
     Ids(Vec<ReleaseId>),
-    /// Request for these headers, as far as the receiver has them.
+    /// Request for these headers. The receiver sends the ones that it has.
     Pull(Vec<ReleaseId>),
 }
 
-/// Input of a gossip.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// The time returned by `poll_timeout` has come.
     Timeout,
     /// A neighbor has connected.
-    Up {
-        /// The neighbor.
-        node: NodeId,
-    },
+    Up { node: NodeId },
     /// A neighbor has disconnected.
-    Down {
-        /// The neighbor.
-        node: NodeId,
-    },
+    Down { node: NodeId },
     /// A message arrived from a neighbor.
-    Message {
-        /// The neighbor.
-        from: NodeId,
-        /// The message.
-        message: GossipMessage,
-    },
+    Message { from: NodeId, message: GossipMessage },
     /// Spreads this header to all nodes.
     Publish(SignedHeader),
-    /// Answer to [`Output::Received`].
+    /// Response to [`Output::Received`].
     Verdict {
-        /// The release.
         release: ReleaseId,
-        /// Whether to keep and spread it.
+        /// Whether to keep and spread the header.
         keep: bool,
     },
     /// The head of this node's log has changed.
     Head(LogHead),
 }
 
-/// Output of a gossip.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
     /// Sends a message to a neighbor.
-    Send {
-        /// The neighbor.
-        to: NodeId,
-        /// Message to send.
-        message: GossipMessage,
-    },
-    /// Header that is new here. The owner judges it and answers with [`Input::Verdict`].
-    Received {
-        /// The sender.
-        from: NodeId,
-        /// The header.
-        header: SignedHeader,
-    },
+    Send { to: NodeId, message: GossipMessage },
+    /// A new header has arrived. The owner of the state machine verifies it and responds with
+    /// [`Input::Verdict`].
+    Received { from: NodeId, header: SignedHeader },
     /// Head that a neighbor reported.
-    NeighborHead {
-        /// The neighbor.
-        node: NodeId,
-        /// Head of the neighbor's log.
-        head: LogHead,
-    },
+    NeighborHead { node: NodeId, head: LogHead },
     /// A neighbor broke the protocol.
-    Misbehaved {
-        /// The neighbor.
-        node: NodeId,
-        /// The violation.
-        reason: String,
-    },
+    Misbehaved { node: NodeId, reason: String },
 }

@@ -6,17 +6,20 @@ use std::collections::BTreeMap;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::time::Instant;
 
-/// Headers requested at the same time. The rest follows with the next lists.
+/// Maximum number of open header requests. Remaining headers are requested when later lists of ids
+/// arrive.
 pub(super) const REQUESTS_MAX: usize = 256;
 
-/// Headers requested from one neighbor at the same time. One that names made-up releases thus cannot block requests to
-/// others.
+/// Maximum number of open requests to one neighbor, so that a neighbor that announces made-up
+/// releases cannot block requests to others.
 const REQUESTS_PER_NEIGHBOR_MAX: usize = 192;
 
-/// Time that a neighbor has to send a header before another one is asked: more than a round trip around the world.
+/// Time that a neighbor has to send a header before another one is asked: more than a round trip
+/// around the world.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Neighbors that are asked for a header one after the other. After that, only a new list starts another attempt.
+/// Maximum number of neighbors that are tried for one header. After that, only a new list of ids
+/// starts another attempt.
 const TRIES_MAX: u32 = 10;
 
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +59,7 @@ impl HeaderRequests {
         self.open.remove(&release).is_some()
     }
 
-    /// Marks the requests to `peer`, which is gone, as late.
+    /// Marks all requests to a disconnected neighbor as overdue.
     pub(super) fn expire_for(&mut self, peer: NodeId) {
         for request in self.open.values_mut().filter(|request| request.peer == peer) {
             request.sent_at = Instant::ZERO;
@@ -68,7 +71,7 @@ impl HeaderRequests {
         self.next_deadline
     }
 
-    /// Removes late requests, and returns those that another neighbor should get.
+    /// Removes overdue requests, and returns the ones to retry with another neighbor.
     pub(super) fn take_overdue(&mut self, now: Instant) -> Vec<(ReleaseId, HeaderRequest)> {
         if self.next_deadline.is_none_or(|at| now < at) {
             return Vec::new();

@@ -1,8 +1,9 @@
 //! Release headers that a node keeps and spreads.
 //!
-//! The number of headers is limited. Which ones stay depends only on the set, not on the order of arrival. Otherwise
-//! two nodes would keep sending each other headers that the other one has just dropped. Each service keeps its newest
-//! headers. If there are too many in total, the service with the most loses its oldest.
+//! The number of headers is limited. Which ones stay depends only on the set, not on the order of
+//! arrival. Otherwise two nodes would keep sending each other headers that the other one has just
+//! dropped. Each service keeps its newest headers. If there are too many in total, the service with
+//! the most loses its oldest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +11,11 @@ use crate::signed_header::SignedHeader;
 use baton_base::id::{ReleaseId, Sequence, ServiceName};
 use baton_base::limits::RELEASES_PER_SERVICE;
 
-/// Headers that a node keeps. A list of their ids fits into one message.
+/// Maximum number of headers that a node keeps. A list of their ids fits into one message.
 pub(super) const HEADERS_MAX: usize = 1024;
 
-/// Function that reads the service and the sequence number of a header, which is all that gossip needs to know of a release.
+/// Function that reads the service and the sequence number of a header, which is all that gossip
+/// needs to know of a release.
 pub type HeaderParser = fn(&SignedHeader) -> Option<(ServiceName, Sequence)>;
 
 #[derive(Debug)]
@@ -43,8 +45,8 @@ impl HeaderStore {
         self.digest
     }
 
-    /// Stores a header, and returns the releases dropped to make room, which may include the new one. A header that
-    /// cannot be read is dropped at once.
+    /// Stores a header, and returns the releases dropped to make room, which may include the new
+    /// one. A header that cannot be read is dropped at once.
     pub(super) fn put(&mut self, header: SignedHeader) -> Vec<ReleaseId> {
         let id = header.id();
         let Some((service, sequence)) = (self.parse_header)(&header) else { return vec![id] };

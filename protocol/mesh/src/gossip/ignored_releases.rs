@@ -1,4 +1,5 @@
-//! Releases that the owner does not want, so that they are not pulled again each second.
+//! Releases whose headers were rejected or evicted. They are ignored for a while, so that they are
+//! not pulled again each second.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -7,17 +8,17 @@ use baton_base::backoff::Backoff;
 use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
 
-/// Time for which a release is ignored after its first refusal, doubled each time. Short, because a node that has just
-/// joined refuses headers that it cannot judge yet.
+/// How long a release is ignored after its first rejection. The time doubles with each rejection.
+/// It starts short, because a node that has just joined rejects headers that it cannot verify yet.
 const IGNORE_DURATION_MIN: Duration = Duration::from_secs(5);
 
-/// Longest of these times, also for forgotten releases. By then, every connected neighbor has long been told to forget
-/// them too.
+/// Longest time for which a release is ignored. Evicted releases are always ignored this long, so
+/// that every connected neighbor has time to evict them too.
 const IGNORE_DURATION_MAX: Duration = Duration::from_secs(600);
 
 const BACKOFF: Backoff = Backoff::new(IGNORE_DURATION_MIN, IGNORE_DURATION_MAX);
 
-/// Releases remembered: as many as a neighbor can offer.
+/// Maximum number of ignored releases: as many as a neighbor can offer.
 const IGNORED_MAX: usize = super::header_store::HEADERS_MAX;
 
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +27,6 @@ struct IgnoredRelease {
     backoff: Backoff,
 }
 
-/// Refused and forgotten releases, ignored for a time.
 #[derive(Debug, Default)]
 pub(super) struct IgnoredReleases(BTreeMap<ReleaseId, IgnoredRelease>);
 
@@ -48,7 +48,6 @@ impl IgnoredReleases {
         );
     }
 
-    /// Accepts a release that the owner wants after all.
     pub(super) fn remove(&mut self, release: ReleaseId) {
         self.0.remove(&release);
     }

@@ -1,11 +1,15 @@
-//! Gossip over the active view: spreads release headers and the head of the log.
+//! Gossip between connected nodes: spreads release headers and the head of the log (its last
+//! applied index, term and leader).
 //!
-//! A node pushes a header that was published on it to every neighbor at once. A header from a neighbor is announced to
-//! the others, and nodes that lack it pull it. Each second, a node sends a digest of all its headers to each neighbor
-//! (every two or three seconds where they agree). Nodes with different digests exchange lists of ids, which makes up
-//! for lost pushes and partitions. Membership also uses the digest as a heartbeat.
+//! A node pushes a header that was published on it to every neighbor at once. A header that came
+//! from a neighbor is only announced to the other neighbors, and those that are missing it pull it.
 //!
-//! The replicated state is the same on every node at the same log index, so the head covers the roster as well.
+//! Each second, a node sends a digest of all its headers to each neighbor (every two or three
+//! seconds if both agree). Nodes with different digests exchange lists of ids, which repairs lost
+//! pushes and partitions. Membership also uses the digest as a heartbeat.
+//!
+//! The replicated state is the same on every node at the same log index, so the head covers the
+//! roster as well.
 
 mod event;
 mod header_requests;
@@ -35,25 +39,27 @@ use header_store::{HEADERS_MAX, HeaderStore};
 use ignored_releases::IgnoredReleases;
 use neighbor::GossipNeighbor;
 
-/// Pause between two digests to the same neighbor. Up to a fifth is added as jitter.
+/// Up to a fifth of this interval is added as jitter.
 const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of neighbors above which each gets fewer digests.
 const MANY_NEIGHBORS: usize = 20;
 
-/// Minimum pause between two announcements.
+/// Minimum time between two announcements.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Bytes of one header, signatures included. A larger one does not fit into the log.
+/// Maximum size of one header in bytes, signatures included. A larger one does not fit into the
+/// log.
 const HEADER_BYTES_MAX: usize = COMMAND_BYTES_MAX;
 
-/// Bytes of headers in one message. The last header may exceed the limit, which is well below that of a control frame.
+/// Bytes of headers in one message. The last header may exceed the limit, which is well below that
+/// of a control frame.
 const BATCH_BYTES: usize = CONTROL_FRAME_BYTES_MAX / 2;
 
-/// Headers that wait for the owner's verdict.
+/// Maximum number of received headers that wait for an [`Input::Verdict`].
 const UNVERIFIED_MAX: usize = HEADERS_MAX;
 
-/// Gossip of one node.
+/// Gossip state machine of one node.
 #[derive(Debug)]
 pub struct Gossip {
     neighbors: BTreeMap<NodeId, GossipNeighbor>,
@@ -72,7 +78,7 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// Creates a gossip without headers. `seed` determines its jitter.
+    /// Creates the state machine without any headers. `seed` determines its jitter.
     pub fn new(seed: u64, position_of: HeaderParser) -> Self {
         Self {
             neighbors: BTreeMap::new(),
@@ -131,7 +137,7 @@ impl Gossip {
         }
     }
 
-    /// Returns the last log entry that each neighbor has, as far as it has said.
+    /// Returns the last log index that each neighbor has reported.
     pub fn heads(&self) -> impl Iterator<Item = (NodeId, LogIndex)> {
         self.neighbors.iter().map(|(node, neighbor)| (*node, neighbor.head.index))
     }
@@ -179,7 +185,7 @@ impl Gossip {
         self.send(peer, GossipMessage::Pull(missing.into_iter().map(|(id, _)| id).collect()));
     }
 
-    /// Asks other neighbors for late headers.
+    /// Requests overdue headers from other neighbors.
     fn retry_overdue(&mut self, now: Instant) {
         let mut next: BTreeMap<NodeId, Vec<(ReleaseId, u32)>> = BTreeMap::new();
         for (id, request) in self.requests.take_overdue(now) {
@@ -341,8 +347,9 @@ impl Gossip {
     }
 }
 
-/// Returns whether a neighbor that reported `theirs` must hear of `ours` at once. Only a new term or leader is urgent.
-/// New entries reach connected nodes from the leader itself, and the others from digests.
+/// Returns whether a neighbor that reported `theirs` must be sent `ours` at once. Only a new term
+/// or leader is urgent: nodes connected to the leader get new entries from it, and the other nodes
+/// learn of them from digests.
 fn is_urgent(theirs: LogHead, ours: LogHead) -> bool {
     ours.term > theirs.term || (ours.leader.is_some() && ours.leader != theirs.leader)
 }

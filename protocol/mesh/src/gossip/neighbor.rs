@@ -1,4 +1,4 @@
-//! State and message budget of a neighbor.
+//! What gossip tracks for each neighbor: the headers that it has, and its rate limits.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -9,33 +9,34 @@ use baton_base::backoff::Backoff;
 use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
 
-/// Period after which the budgets of a neighbor start anew.
 const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(5);
 
-/// Messages in one [`RATE_LIMIT_WINDOW`]. An honest neighbor sends at most a quarter of this: a head and a list each 20 ms, a
-/// digest each second, and answers to requests.
+/// Maximum number of messages in one [`RATE_LIMIT_WINDOW`]. An honest neighbor sends at most a
+/// quarter of this: a head and a list every 20 ms, a digest each second, and responses to requests.
 const MESSAGES_MAX: usize = 2000;
 
-/// Unrequested new headers in one [`RATE_LIMIT_WINDOW`]. A node pushes only headers that are published on it, and people do not
-/// publish twenty releases a second.
+/// Maximum number of unrequested new headers in one [`RATE_LIMIT_WINDOW`]. A node pushes only
+/// headers that are published on it, and users do not publish twenty releases a second.
 const PUSHED_MAX: usize = 100;
 
-/// Bytes of headers sent to a neighbor in one [`RATE_LIMIT_WINDOW`], because a short request may ask for many of them. The
-/// neighbor can ask again for the rest.
+/// Maximum bytes of headers sent to a neighbor in one [`RATE_LIMIT_WINDOW`], because a short
+/// request may ask for many headers. The neighbor can request the rest later.
 const SENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Ids remembered as known to a neighbor: twice what it can have at a time, because it forgets some.
+/// Maximum number of ids remembered as known to a neighbor: twice what it can store, because it
+/// evicts some.
 const KNOWN_MAX: usize = 2 * HEADERS_MAX;
 
-/// Pauses between lists for the same difference. The first is slightly shorter than the pause between two digests, so
-/// that the next digest makes up for a lost list. If one of two nodes refuses a header, they differ permanently.
+/// Backoff for resending the list of ids while the same two digests differ. If one of two nodes
+/// rejects a header, their digests differ permanently. The first delay is slightly shorter than the
+/// digest interval, so that the next digest repairs a lost list.
 const COMPARE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(900), Duration::from_secs(10));
 
-/// Maximum number of consecutive digests that are withheld from a neighbor that agrees. It still gets one every 3.6 s, and
-/// membership considers a node silent after 5 s.
+/// Maximum number of consecutive digests that are skipped for a neighbor that agrees. It still gets
+/// one every 3.6 s, and membership considers a node unreachable after 5 s.
 const SKIPPED_DIGESTS_MAX: u32 = 2;
 
-/// Difference for which a list was sent.
+/// Pair of differing digests for which a list of ids was sent.
 #[derive(Clone, Copy, Debug)]
 struct DigestMismatch {
     ours: [u8; 32],
@@ -49,7 +50,7 @@ pub(super) struct GossipNeighbor {
     /// Head that the neighbor last reported.
     pub(super) head: LogHead,
     pub(super) digest: Option<[u8; 32]>,
-    /// Number of last digests not sent to it.
+    /// Number of consecutive digests that were skipped for this neighbor.
     skipped_digests: u32,
     known: BTreeSet<ReleaseId>,
     last_mismatch: Option<DigestMismatch>,
@@ -115,9 +116,10 @@ impl GossipNeighbor {
         self.known.insert(release);
     }
 
-    /// Returns whether the neighbor gets a digest this time. A neighbor with another digest or head always does. One
-    /// that agrees gets every third digest as a heartbeat. In a `many_neighbors` the log index is
-    /// not compared, because the leader and all other neighbors report it too.
+    /// Returns whether the neighbor gets a digest this time. A neighbor with a different digest or
+    /// head always does. A neighbor that agrees gets every third digest as a heartbeat. With
+    /// `many_neighbors` the log index is not compared, because the leader and all other neighbors
+    /// report it too.
     pub(super) fn should_send_digest(
         &mut self,
         ours: [u8; 32],
@@ -134,7 +136,8 @@ impl GossipNeighbor {
         !skip
     }
 
-    /// Returns whether to send the list of ids. For the same difference, lists are sent less and less often.
+    /// Returns whether to send the list of ids. For the same difference, lists are sent less and
+    /// less often.
     pub(super) fn should_send_ids(
         &mut self,
         now: Instant,

@@ -5,7 +5,8 @@ use core::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Address of the form `host:port`, where the host is a name, an IPv4 address, or an IPv6 address in brackets.
+/// Address of the form `host:port`, where the host is a name, an IPv4 address, or an IPv6 address
+/// in brackets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeAddress(String);
@@ -13,13 +14,11 @@ pub struct NodeAddress(String);
 /// Maximum length of an address, in bytes: the longest host name that DNS knows, with a port.
 const ADDRESS_BYTES_MAX: usize = 260;
 
-/// Error for a text that is not an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{0}\" is not an address: write host:port, such as 10.0.0.1:7400 or [fd00::1]:7400")]
 pub struct AddressError(String);
 
 impl NodeAddress {
-    /// Returns the address as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -1,5 +1,5 @@
-//! Address book: addresses at which members were reached. With it, a restarted node finds the mesh again when
-//! every bootstrap address is gone.
+//! Address book: addresses at which members were reached. With it, a restarted node finds the mesh
+//! again when every bootstrap address is gone.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,8 @@ pub(super) struct AddressBook {
 }
 
 impl AddressBook {
-    /// Restores the book from disk. A book that cannot be read counts as empty; the bootstrap addresses are left.
+    /// Restores the book from disk. An unreadable book counts as empty, because the node still has
+    /// its bootstrap addresses.
     pub(super) fn restore(&mut self, bytes: &[u8]) {
         let stored: BTreeMap<NodeId, Vec<NodeAddress>> = codec::decode(bytes).unwrap_or_default();
         self.known = stored.into_iter().take(ENTRIES_MAX).collect_map();
@@ -39,8 +40,8 @@ impl AddressBook {
         self.written = bytes.to_vec();
     }
 
-    /// Updates the book from the roster: the neighbors and the voters first, then as many others as there is
-    /// room for. Nodes that are no longer members are dropped.
+    /// Rebuilds the book from the roster: neighbors and voters first, then as many other members as
+    /// fit. Nodes that have left the mesh are dropped.
     pub(super) fn update_from_roster(
         &mut self,
         me: NodeId,
@@ -78,7 +79,7 @@ impl AddressBook {
         self.known.keys().copied()
     }
 
-    /// Returns the encoded book if it is to be written now.
+    /// Returns the encoded book if a write is due.
     pub(super) fn take_pending_write(&mut self, now: Instant) -> Option<Vec<u8>> {
         if !self.changed || now < self.write_at || self.known.is_empty() {
             return None;
@@ -94,8 +95,9 @@ impl AddressBook {
     }
 }
 
-/// Merges the addresses of the roster with the old ones. Old addresses that the roster still has come first,
-/// in their old order, and those that it no longer has come last, if there is room.
+/// Merges the roster's addresses with the old ones, up to [`ADDRESSES_PER_NODE`]. The order is: old
+/// addresses that are still in the roster, then new addresses, then old addresses that are not in
+/// the roster.
 pub(super) fn merge(fresh: &[NodeAddress], old: &[NodeAddress]) -> Vec<NodeAddress> {
     let still = old.iter().filter(|address| fresh.contains(address));
     let mut merged: Vec<NodeAddress> = Vec::new();

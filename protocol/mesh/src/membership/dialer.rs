@@ -8,8 +8,8 @@ use baton_base::backoff::Backoff;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 
-/// Back-off after failed dials. A member is never given up, and it should not wait long when it is back. One attempt
-/// every eight seconds costs next to nothing.
+/// Backoff after failed dials. A member is never given up on, and should not have to wait long when
+/// it is back. One attempt every eight seconds costs next to nothing.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(8));
 
 /// Timeout after which a dial without a result counts as failed.
@@ -61,7 +61,7 @@ impl Dialer {
         true
     }
 
-    /// Counts dials without an answer as failed after the timeout.
+    /// Counts dials without a result as failed after the timeout.
     pub(super) fn expire(&mut self, now: Instant) {
         let late = |(address, at): (&NodeAddress, &Instant)| {
             (now.since(*at) >= DIAL_TIMEOUT).then(|| address.clone())
@@ -72,7 +72,8 @@ impl Dialer {
         }
     }
 
-    /// Records that a dial led to a connection. `lasted` or `failed` tells later whether it was of any use.
+    /// Records that a dial led to a connection. The backoff changes only when the connection
+    /// closes, through `lasted` or `failed`.
     pub(super) fn record_connected(&mut self, address: &NodeAddress) {
         self.in_flight.remove(address);
     }

@@ -1,4 +1,4 @@
-//! Inputs and outputs of the membership.
+//! Inputs and outputs of the membership state machine.
 
 use std::sync::Arc;
 
@@ -9,10 +9,9 @@ use baton_base::level::Level;
 /// Change of a connection, reported by the driver.
 #[derive(Clone, Debug)]
 pub enum ConnectionEvent {
-    /// A connection is open, and the transport has proved the identity of the other node. The control channel and
-    /// the bulk channel can both be used.
+    /// A connection is open, and the transport has proved the identity of the other node. The
+    /// control channel and the bulk channel can both be used.
     Connected {
-        /// Connected node.
         node: NodeId,
         /// Dialed address, if this node opened the connection.
         address: Option<NodeAddress>,
@@ -20,37 +19,29 @@ pub enum ConnectionEvent {
         level: Level,
     },
     /// A connection was closed.
-    Disconnected {
-        /// Node that was at the other end.
-        node: NodeId,
-    },
+    Disconnected { node: NodeId },
     /// An attempt to connect failed.
-    DialFailed {
-        /// Dialed address.
-        address: NodeAddress,
-    },
+    DialFailed { address: NodeAddress },
 }
 
-/// Order to the driver to open or close a connection.
+/// Request to the driver to open or close a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConnectionCommand {
-    /// Open a connection. Answered by [`ConnectionEvent::Connected`] or [`ConnectionEvent::DialFailed`].
+    /// Open a connection. The result is [`ConnectionEvent::Connected`] or
+    /// [`ConnectionEvent::DialFailed`].
     Dial {
-        /// Address to dial.
         address: NodeAddress,
-        /// Node that must answer, if known.
+        /// Node that is expected at the address, if known.
         expect: Option<NodeId>,
     },
     /// Close the connection to a node.
     HangUp {
-        /// Node at the other end.
         node: NodeId,
         /// Reason, for the node's log.
         reason: String,
     },
 }
 
-/// Event that a membership handles.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// The time of `poll_timeout` was reached.
@@ -64,27 +55,20 @@ pub enum Input {
     /// A connection was opened or closed.
     Connection(ConnectionEvent),
     /// The node at the other end has proved its membership.
-    Admitted {
-        /// Node that was admitted.
-        node: NodeId,
-    },
+    Admitted { node: NodeId },
     /// A frame arrived.
-    FrameReceived {
-        /// Sender of the frame.
-        node: NodeId,
-    },
-    /// A member has other addresses than the roster says.
+    FrameReceived { node: NodeId },
+    /// A member's addresses differ from those in the roster.
     Moved {
         /// Member that has moved, which may be this node.
         node: NodeId,
-        /// Present addresses of that member.
+        /// Current addresses of that member.
         addresses: Vec<NodeAddress>,
     },
     /// Current leader of the log, if known.
     Leader(Option<NodeId>),
 }
 
-/// Action that a membership requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Open or close a connection.
@@ -92,26 +76,12 @@ pub enum Output {
     /// Store the address book on disk.
     SaveAddressBook(Vec<u8>),
     /// A node is connected and has proved its membership.
-    Up {
-        /// The connected node.
-        node: NodeId,
-    },
-    /// A connected node is now a neighbor, by its choice or this node's: the two exchange chunks. Emitted
-    /// again if its zone turns out to be another one.
-    Near {
-        /// The neighbor.
-        node: NodeId,
-        /// Zone of the neighbor.
-        zone: Option<ZoneName>,
-    },
+    Up { node: NodeId },
+    /// A connected node has become a neighbor, by its choice or this node's: the two exchange
+    /// chunks. Emitted again if the neighbor's zone changes.
+    Near { node: NodeId, zone: Option<ZoneName> },
     /// A node that is still connected is no longer a neighbor.
-    Far {
-        /// The former neighbor.
-        node: NodeId,
-    },
+    Far { node: NodeId },
     /// A node disconnected, and is no longer a neighbor either.
-    Down {
-        /// The disconnected node.
-        node: NodeId,
-    },
+    Down { node: NodeId },
 }

@@ -1,20 +1,21 @@
 //! Selects the nodes that a node connects to, and tracks which of them are alive.
 //!
-//! Up to [`FULL_MESH_MAX`] members, all nodes are connected to each other. In a larger mesh, a node has some
-//! thirty neighbors, most of them in its own zone. It also connects to the leader and, if it is a voter, to
-//! the other voters: see `view`.
+//! Up to [`FULL_MESH_MAX`] members, all nodes are connected to each other. In a larger mesh, a node
+//! has about thirty neighbors (its view), most of them in its own zone. It also connects to the
+//! leader and, if it is a voter, to the other voters: see `view`.
 //!
-//! The members come from the committed roster. Until there is one, and whenever no connection is left, a node
-//! finds the mesh by its bootstrap addresses and its address book.
+//! The members come from the roster, the member list in the committed log. Before a node has a
+//! roster, and whenever it has no connection left, it finds the mesh through its bootstrap
+//! addresses and its address book.
 //!
-//! Of two members that want a connection, the one with the lower id dials. The other one dials only after it
-//! has waited for [`DIAL_GRACE_PERIOD`]. The node that dialed a connection closes it when neither end wants it any more,
-//! as far as that node knows. If the other end still wants the connection, it dials, and is then the one to
-//! close it.
+//! When two members want a connection, the one with the lower id dials. The other one dials only
+//! after [`DIAL_GRACE_PERIOD`]. The node that dialed closes the connection when, as far as it
+//! knows, neither end wants it. If the other end does still want the connection, that end dials,
+//! and is then responsible for closing it.
 //!
-//! A neighbor is **near** while it is connected: the two exchange chunks. The leader and other connected
-//! nodes are not near, so that no node has to pass on more than its share. So a node that reaches the leader
-//! but none of its own neighbors gets no chunks until one of them is back.
+//! A connected neighbor is **near**: the two nodes exchange chunks. The leader and other connected
+//! nodes are not near, so that no node has to forward more than its share. As a result, a node that
+//! reaches the leader but none of its neighbors gets no chunks until a neighbor is back.
 
 mod address;
 mod address_book;
@@ -45,40 +46,43 @@ use baton_base::time::Instant;
 use address_book::AddressBook;
 use dialer::Dialer;
 
-/// Time without a frame after which a member is silent. Gossip sends at least one every 3.6 s.
+/// Time without a frame after which a member counts as unreachable. Gossip sends at least one frame
+/// every 3.6 s.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval between two checks for nodes to dial, while some node is missing.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Interval between these checks while no node is missing.
+/// Interval between two checks for nodes to dial, while no node is missing.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time that the node with the higher id leaves the other one to dial first: several round trips on a long link.
+/// Time for which the node with the higher id waits for the other node to dial: several round trips
+/// on a slow link.
 const DIAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Time after which a second address of a node is tried in parallel to the first.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_secs(1);
 
-/// Time without connections after which a member tries its address book and the bootstrap addresses. Most
-/// often its neighbors answer before, or are about to dial it.
+/// Time without connections after which a member tries its address book and the bootstrap
+/// addresses. Usually its neighbors respond or dial it before that.
 const FALLBACK_DIAL_DELAY: Duration = Duration::from_secs(3);
 
-/// Interval at which the bootstrap addresses are tried while some neighbor is missing, as the roster's
-/// addresses may all be out of date.
+/// Interval at which the bootstrap addresses are tried while some neighbor is missing, as the
+/// roster's addresses may all be out of date.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum number of bootstrap addresses. Further ones are ignored.
 const BOOTSTRAP_MAX: usize = 64;
 
-/// Number of pending dials at which a node without connections stops dialing members of its address book.
+/// Number of pending dials at which a node without connections stops dialing members of its address
+/// book.
 const ADDRESS_BOOK_DIALS_MAX: usize = 8;
 
-/// Minimum duration of a connection that marks its address as a good one.
+/// A connection that lasts this long resets the backoff of its address.
 const STABLE_CONNECTION_DURATION: Duration = Duration::from_secs(5);
 
-/// Time for which a node keeps a connection that it dialed and no longer wants. It may want the connection
-/// again when the leader or the roster changes.
+/// Time for which a node keeps a connection that it dialed and no longer wants. It may want the
+/// connection again when the leader or the roster changes.
 const UNWANTED_CLOSE_DELAY: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
@@ -94,14 +98,14 @@ struct Connection {
     unwanted_since: Option<Instant>,
 }
 
-/// Member that this node wants to be connected to and is not.
+/// Member that this node wants a connection to but is not connected to.
 #[derive(Clone, Copy, Debug)]
 struct MissingPeer {
     since: Instant,
     dialed: Option<Instant>,
 }
 
-/// Membership of one node.
+/// Membership state machine of one node.
 #[derive(Debug)]
 pub struct Membership {
     me: NodeId,
@@ -156,7 +160,8 @@ impl Membership {
         self.view.contains(&node) || self.leader == Some(node)
     }
 
-    // --- the roster -------------------------------------------------------------------------------
+    // --- the roster
+    // -------------------------------------------------------------------------------
 
     fn on_roster(&mut self, roster: Arc<Roster>) {
         if Arc::ptr_eq(&roster, &self.roster) || roster == self.roster {
@@ -183,7 +188,8 @@ impl Membership {
         self.next_poll_at = self.now;
     }
 
-    // --- connections ------------------------------------------------------------------------------
+    // --- connections
+    // ------------------------------------------------------------------------------
 
     fn on_connection_event(&mut self, now: Instant, event: ConnectionEvent) {
         match event {
@@ -237,8 +243,9 @@ impl Membership {
         self.update_near(node);
     }
 
-    /// Returns whether this node exchanges chunks with `node`. Both ends agree once they have the same
-    /// roster, as each can compute the choice of the other. A node that is not a member yet takes every node as near.
+    /// Returns whether this node exchanges chunks with `node`. Both ends agree once they have the
+    /// same roster, because each can compute the other's choice. A node that is not a member yet
+    /// treats every node as near.
     fn is_near(&self, node: NodeId) -> bool {
         let chosen = || view::is_chosen_by(node, self.me, &self.roster);
         !self.is_member() || self.view.contains(&node) || chosen()
@@ -264,7 +271,7 @@ impl Membership {
         for address in known {
             match good {
                 true => self.dialer.record_stable(now, &address),
-                // An address that is refused each time is dialed ever more rarely.
+                // An address that always refuses connections is dialed with increasing backoff.
                 false => self.dialer.record_failure(now, &address),
             }
         }
@@ -284,7 +291,8 @@ impl Membership {
         moved.chain(known.unwrap_or_default()).collect()
     }
 
-    // --- dialing and hanging up -------------------------------------------------------------------
+    // --- dialing and hanging up
+    // -------------------------------------------------------------------
 
     fn poll_connections(&mut self, now: Instant) {
         if now < self.next_poll_at {
@@ -392,7 +400,8 @@ impl Membership {
     }
 
     fn close_unwanted(&mut self, now: Instant) {
-        // A candidate keeps all its connections: it joins through them, and does not know its neighbors yet.
+        // A node that is not a member yet keeps all its connections: it joins through them, and
+        // does not know its neighbors yet.
         let settled = self.is_member();
         let (leader, roster) = (self.leader, &self.roster);
         let mut unwanted = Vec::new();

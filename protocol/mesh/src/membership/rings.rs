@@ -1,30 +1,29 @@
-//! Pseudorandom circles on which all members are placed: some for each zone, and some for the whole mesh.
+//! Hash rings from which nodes choose their neighbors: several rings for each zone, and several for
+//! the whole mesh.
 //!
-//! The places are hashes of the node ids. So all nodes with the same roster agree on them without
-//! communication, and a node that joins or leaves changes only what is next to it.
+//! A node's position on a ring is a hash of its id. So all nodes with the same roster agree on the
+//! rings without communication, and a node that joins or leaves affects only the nodes next to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::membership::RosterEntry;
 use baton_base::id::{NodeId, ZoneName};
 
-/// Number of circles of the whole mesh.
 const MESH_RINGS: usize = 6;
 
-/// Number of circles of each zone. Chunks spread within a zone, and on a single circle they would need many hops.
+/// Number of rings for each zone. Chunks spread within a zone, and on a single ring they would need
+/// many hops.
 const ZONE_RINGS: usize = 3;
 
-/// Position on a circle, where distances wrap around.
 type RingPosition = u64;
 
-/// Nodes sorted by their places.
+/// Nodes sorted by their positions. The last node is next to the first.
 #[derive(Debug, Default)]
 struct HashRing(Vec<(RingPosition, NodeId)>);
 
-/// All circles of a mesh.
 #[derive(Debug)]
 pub(super) struct HashRings {
-    /// Circles of each zone. `None` has those that small zones share.
+    /// Rings of each zone. The outer `None` holds the rings that small zones share.
     zones: BTreeMap<Option<Option<ZoneName>>, [HashRing; ZONE_RINGS]>,
     shared: BTreeSet<Option<ZoneName>>,
     mesh: [HashRing; MESH_RINGS],
@@ -35,7 +34,8 @@ impl HashRing {
         self.0.sort_unstable();
     }
 
-    /// Returns up to `reach` nodes on each side of `me`, whose position is `position`. `me` need not be on the circle.
+    /// Returns up to `reach` nodes on each side of `me`, which is at `position`. `me` need not be
+    /// on the ring.
     fn neighbors(
         &self,
         me: NodeId,
@@ -52,8 +52,9 @@ impl HashRing {
 }
 
 impl HashRings {
-    /// Builds the circles of these members. Zones of fewer than `min_zone_size` members share one circle. If even
-    /// that is too small, the smallest of the other zones shares it too.
+    /// Builds the rings for these members. Zones with fewer than `min_zone_size` members share
+    /// their rings. If these zones together are still too small, the smallest of the other zones
+    /// joins them.
     pub(super) fn new(roster: &BTreeMap<NodeId, RosterEntry>, min_zone_size: usize) -> Self {
         let shared = zones_that_share(roster, min_zone_size);
         let mut zones: BTreeMap<_, [HashRing; ZONE_RINGS]> = BTreeMap::new();
@@ -70,7 +71,7 @@ impl HashRings {
         Self { zones, shared, mesh }
     }
 
-    /// Returns up to `reach` nodes on each side of `me`, on all circles of `zone` together.
+    /// Returns up to `reach` nodes on each side of `me`, summed over all rings of `zone`.
     pub(super) fn in_zone(
         &self,
         me: NodeId,
@@ -82,7 +83,7 @@ impl HashRings {
         rings.flat_map(move |(ring, position)| ring.neighbors(me, position, reach / ZONE_RINGS))
     }
 
-    /// Returns the nodes next to `me` on each circle of the whole mesh.
+    /// Returns the nodes next to `me` on each ring of the whole mesh.
     pub(super) fn in_mesh(&self, me: NodeId) -> impl Iterator<Item = NodeId> {
         let positions = ring_positions(me).into_iter().skip(ZONE_RINGS);
         self.mesh
@@ -114,7 +115,8 @@ fn zones_that_share(
     shared
 }
 
-/// Returns the places of a node: first those on its zone's circles, then those on the circles of the mesh.
+/// Returns the positions of a node: first on the rings of its zone, then on the rings of the whole
+/// mesh.
 fn ring_positions(node: NodeId) -> [RingPosition; ZONE_RINGS + MESH_RINGS] {
     let mut bytes = [0; 8 * (ZONE_RINGS + MESH_RINGS)];
     blake3::Hasher::new().update(&node.0).finalize_xof().fill(&mut bytes);

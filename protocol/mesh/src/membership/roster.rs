@@ -1,4 +1,5 @@
-//! Members of the mesh, in the form that membership uses.
+//! The roster: the list of mesh members with their zones and addresses, from which neighbors are
+//! chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -9,20 +10,17 @@ use crate::membership::view::ZONE_RING_MEMBERS_MIN;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ZoneName};
 
-/// Member in the roster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RosterEntry {
-    /// Id of the member.
     pub node: NodeId,
-    /// Zone of the member.
     pub zone: Option<ZoneName>,
     /// Addresses at which the member is reached.
     pub addresses: Vec<NodeAddress>,
-    /// Whether the member is a voter.
     pub voter: bool,
 }
 
-/// All members, and data derived from them. The data is computed once for all nodes that share the roster.
+/// All members, and data derived from them. The data is computed once for all nodes that share the
+/// roster.
 #[derive(Debug, Default)]
 pub struct Roster {
     entries: BTreeMap<NodeId, RosterEntry>,
@@ -51,12 +49,10 @@ impl Roster {
         self.entries.get(&node)
     }
 
-    /// Returns the number of members.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Returns whether there are no members.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -66,7 +62,6 @@ impl Roster {
         self.entries.keys().copied()
     }
 
-    /// Returns the voters.
     pub fn voters(&self) -> impl Iterator<Item = NodeId> {
         self.voters.iter().copied()
     }

@@ -1,8 +1,10 @@
-//! Selects the neighbors of each node in a mesh that is too large to connect all nodes to each other.
+//! Selects the neighbors of a node (its view) in a mesh that is too large to connect all nodes to
+//! each other.
 //!
-//! The neighbors of a node are the nodes next to it on several random circles: unions of random cycles are
-//! expanders with a high probability (Law and Siu, "Distributed construction of random expander networks",
-//! 2003). All nodes with the same roster agree on every link, and each has about the same number of links.
+//! The neighbors of a node are the nodes next to it on several random rings. A union of random
+//! cycles is an expander graph with high probability (Law and Siu, "Distributed construction of
+//! random expander networks", 2003). All nodes with the same roster agree on every link, and each
+//! has about the same number of links.
 
 use std::collections::BTreeSet;
 
@@ -13,18 +15,20 @@ use baton_base::id::NodeId;
 /// Maximum number of members that are all connected to each other.
 pub const FULL_MESH_MAX: usize = 64;
 
-/// Number of neighbors on each side on the circles of the own zone. With one on each side on each circle of
-/// the whole mesh they make 30, of which a few coincide.
+/// Number of neighbors on each side, summed over the rings of the node's zone. Together with one
+/// neighbor on each side on each ring of the whole mesh, that makes 30 neighbors, of which a few
+/// coincide.
 const ZONE_REACH: usize = 9;
 
 /// Minimum number of neighbors. If too many coincide, a node chooses some more.
 pub(super) const NEIGHBORS_MIN: usize = 24;
 
-/// Maximum number of members with which this minimum is enforced. In a larger mesh, neighbors rarely
-/// coincide, and a node then has one or two fewer.
+/// Largest mesh in which [`NEIGHBORS_MIN`] is enforced. In a larger mesh neighbors rarely coincide,
+/// and a node then has only one or two fewer.
 const FILL_MEMBERS_MAX: usize = 256;
 
-/// Minimum number of members of a zone with a circle of its own. Fewer cannot fill [`ZONE_REACH`].
+/// Minimum number of members for a zone to get its own rings. Fewer members cannot fill
+/// [`ZONE_REACH`].
 pub(super) const ZONE_RING_MEMBERS_MIN: usize = 2 * ZONE_REACH + 1;
 
 /// Returns the neighbors of `me`, not counting the leader.
@@ -44,8 +48,8 @@ pub(super) fn choose_neighbors(me: NodeId, roster: &Roster) -> BTreeSet<NodeId> 
     view
 }
 
-/// Returns whether `other` has chosen `me` although `me` has not chosen it. That happens only if `other` was
-/// short of neighbors: choices on the circles and among voters are mutual.
+/// Returns whether `other` has chosen `me` although `me` has not chosen `other`. That happens only
+/// if `other` was short of neighbors, because choices on the rings and among voters are mutual.
 pub(super) fn is_chosen_by(other: NodeId, me: NodeId, roster: &Roster) -> bool {
     roster.len() <= FILL_MEMBERS_MAX && choose_neighbors(other, roster).contains(&me)
 }
@@ -62,7 +66,8 @@ fn fill_to_minimum(me: NodeId, roster: &Roster, view: &mut BTreeSet<NodeId>) {
     view.extend(ranked.into_iter().take(short).map(|(_, node)| node));
 }
 
-/// Returns a hash that is the same from both ends, so that two nodes that are short of neighbors choose each other.
+/// Returns a hash that is the same from both ends, so that two nodes that are short of neighbors
+/// choose each other.
 fn affinity(a: NodeId, b: NodeId) -> [u8; 32] {
     let (low, high) = if a < b { (a, b) } else { (b, a) };
     let mut hasher = blake3::Hasher::new();

@@ -1,4 +1,6 @@
-//! Announces new chunks to the neighbors: at once where it matters, otherwise in batches.
+//! Announces new chunks to the neighbors: at once if a neighbor is waiting, otherwise in batches.
+//!
+//! An announcement to the node that sent the chunk also serves as its acknowledgment (ack).
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -13,14 +15,14 @@ use super::machine::Swarm;
 /// Timing of the announcements to a neighbor.
 #[derive(Clone, Copy, Debug)]
 pub struct AnnounceTiming {
-    /// Delay of announcements that nobody waits for. Most of them then travel with a promise. Each message wakes its
-    /// receiver, whatever its size.
+    /// Delay of announcements that nobody waits for. Most of them are then sent together with a
+    /// promise. That matters because each message wakes its receiver, whatever its size.
     pub batch_delay: Duration,
-    /// Minimum interval between urgent announcements to one neighbor, which are otherwise sent at once or on
-    /// the next beat. On a fast link this puts several chunks into one message.
+    /// Minimum interval between urgent announcements to one neighbor, which are otherwise sent at
+    /// once or on the next tick. On a fast link this puts several chunks into one message.
     pub urgent_gap: Duration,
-    /// Announcements are sent at multiples of this interval, to all neighbors together. With zero, each is
-    /// sent at its own time.
+    /// Announcements are sent at multiples of this interval, to all neighbors together. With zero,
+    /// each is sent at its own time.
     pub tick: Duration,
 }
 
@@ -49,16 +51,17 @@ const SOON_GAP: Duration = Duration::from_millis(100);
 /// Maximum number of chunks in one message: a few KiB, far below the largest control frame.
 const ANNOUNCED_CHUNKS_MAX: usize = 1_024;
 
-/// Urgency with which a neighbor is told of a chunk.
+/// How soon a chunk is announced to a neighbor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AnnounceUrgency {
     /// The neighbor will get the chunk from this node without a request.
     Owed,
-    /// The neighbor waits for the news: it has more to send, or nobody else near it has the chunk.
+    /// The neighbor waits for the announcement: it has more to send, or no other node near it has
+    /// the chunk.
     Now,
     /// The neighbor has requested chunks in the last seconds, and may want this one too.
     Soon,
-    /// The neighbor is told with the next batch.
+    /// The chunk is announced with the next batch.
     Later,
 }
 
@@ -74,7 +77,8 @@ impl Announcements {
         Self { pace, due: BTreeSet::new() }
     }
 
-    /// Adds a chunk to the announcements for a neighbor and schedules them. Returns true if they are due now.
+    /// Adds a chunk to the announcements for a neighbor and schedules them. Returns true if they
+    /// are due now.
     pub fn add(
         &mut self,
         now: Instant,
@@ -130,7 +134,8 @@ impl Swarm {
         }
     }
 
-    /// Sends the announcements for a neighbor now, if they confirm a chunk of that neighbor.
+    /// Sends the pending announcements for a neighbor now, if they acknowledge a chunk that it
+    /// sent.
     pub(super) fn send_acks(&mut self, now: Instant, id: ObjectId, node: NodeId) {
         let view = self.objects.get(&id).and_then(|object| object.views.get(&node));
         if view.is_some_and(|view| view.announcements.has_ack) {

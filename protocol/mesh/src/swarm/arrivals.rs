@@ -1,4 +1,5 @@
-//! Handles chunks that arrived.
+//! Handles received chunks: ends their requests, announces them, and penalizes senders of corrupt
+//! ones.
 
 use super::announce::AnnounceUrgency;
 use super::event::{Misbehavior, Output};
@@ -24,7 +25,7 @@ impl Swarm {
         }
         if !new {
             object.progress.bytes_duplicate += u64::from(len);
-            // The sender waits for its receipt all the same.
+            // The sender waits for its ack even for a duplicate.
             self.announce_to(now, id, from, index, AnnounceUrgency::Now);
             return;
         }
@@ -42,7 +43,8 @@ impl Swarm {
         }
     }
 
-    /// Ends all requests for a chunk that arrived. Returns true if `from` had been asked.
+    /// Ends all requests for a chunk that arrived. Returns true if the chunk was requested from
+    /// `from`.
     fn finish_requests(&mut self, now: Instant, id: ObjectId, index: u32, from: NodeId) -> bool {
         let Some(object) = self.objects.get_mut(&id) else { return false };
         let len = object.chunk_len(index).unwrap_or(0);
@@ -61,7 +63,8 @@ impl Swarm {
         requests.iter().any(|request| request.to == from)
     }
 
-    /// Announces a new chunk to the neighbors. If this node is its first receiver, it takes on the duty to pass it on.
+    /// Announces a new chunk to the neighbors. If this node is the chunk's first receiver, it also
+    /// promises to forward it.
     fn announce(
         &mut self,
         now: Instant,
@@ -78,7 +81,7 @@ impl Swarm {
         if is_origin && !was_requested {
             object.received_first.insert(index);
         }
-        // A sender waits for the receipt only if it has more to send.
+        // A sender waits for the ack only if it has more to send.
         let is_awaited =
             was_requested || is_origin || is_foreign || object.rarest.has_promise_from(from);
         let hot = |node: &NodeId| self.links.get(node).is_some_and(|link| link.is_hot(now));
@@ -111,7 +114,7 @@ impl Swarm {
         }
     }
 
-    /// Handles a corrupt chunk: its sender is not asked for this object for a while.
+    /// Handles a corrupt chunk: its sender gets no requests for this object for a while.
     pub(super) fn on_chunk_corrupt(
         &mut self,
         now: Instant,

@@ -1,4 +1,5 @@
-//! Limits that a person has set on the rate of chunks.
+//! Bandwidth limits that an admin has configured for chunk transfers, and the throttle that
+//! enforces them.
 
 use core::num::NonZeroU64;
 use core::str::FromStr;
@@ -9,7 +10,8 @@ use baton_base::time::Instant;
 /// Time by which a sender may be ahead of its rate. It makes up for timers that wake late.
 const BURST: Duration = Duration::from_millis(20);
 
-/// Lowest limit in bits per second. Below it, a chunk would take longer than its receiver waits.
+/// Lowest limit in bits per second. Below it, a chunk would take longer than its receiver's
+/// timeout.
 const RATE_MIN: f64 = 1e6;
 
 /// Limits of one node; `None` for no limit.
@@ -17,7 +19,8 @@ const RATE_MIN: f64 = 1e6;
 pub struct Bandwidth {
     /// Rate at which the node sends.
     pub upload: Option<Rate>,
-    /// Rate at which the node fetches. With this limit, it takes only chunks that it has requested.
+    /// Rate at which the node fetches. With this limit, the node accepts only chunks that it has
+    /// requested.
     pub download: Option<Rate>,
     /// Rate at which the node and its neighbors in its zone together send to each other zone.
     pub between_zones: Option<Rate>,
@@ -27,7 +30,7 @@ pub struct Bandwidth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate(NonZeroU64);
 
-/// Text that is no usable rate.
+/// Error for text that is not a valid rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write a rate of at least 1 Mbit/s, such as \"200 Mbit/s\", \"1 Gbit/s\" or \"25 MB/s\"")]
 pub struct RateError;
@@ -49,7 +52,8 @@ impl FromStr for Rate {
     }
 }
 
-/// Returns the bits in a second that a unit stands for. `mb/s` may mean bits or bytes, and has none.
+/// Returns the bits per second that `unit` stands for. `mb/s` could mean bits or bytes, so it gives
+/// `None`.
 fn unit_to_bits(unit: &str) -> Option<f64> {
     let prefixes = [
         ("ki", 1024.0),
@@ -69,10 +73,10 @@ fn unit_to_bits(unit: &str) -> Option<f64> {
     }
 }
 
-/// Account of the bytes that have used a limit.
+/// Rate limiter: tracks how long the bytes charged so far take at the limit's rate.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Throttle {
-    /// Time until which these bytes take at the limit's rate.
+    /// Time at which all charged bytes are paid off.
     used_until: Instant,
 }
 
@@ -83,7 +87,7 @@ impl Throttle {
         self.used_until = self.used_until.max(now).after(duration);
     }
 
-    /// Returns the time from which more bytes may go; `None` if they may now.
+    /// Returns the time from which more bytes may be transferred, or `None` if they may be now.
     pub fn blocked_until(&self, now: Instant) -> Option<Instant> {
         let wait = self.used_until.since(now).saturating_sub(BURST);
         (!wait.is_zero()).then(|| now.after(wait))

@@ -31,7 +31,7 @@ pub struct Bitmap {
     words: Vec<u64>,
 }
 
-/// Wire format of a bitmap. The two most common ones take only a few bytes.
+/// Wire format of a bitmap. The two most common cases, empty and full, take only a few bytes.
 #[derive(Clone, Serialize, Deserialize)]
 enum PackedBitmap {
     Empty(u32),

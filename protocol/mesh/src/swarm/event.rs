@@ -10,152 +10,80 @@ use baton_base::id::{NodeId, ReleaseId, ZoneName};
 /// Object that this node wants, or has and serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedObject {
-    /// Id of the object.
     pub object: ObjectId,
     /// Chunks of the object in order, at most [`CHUNKS_MAX`](super::CHUNKS_MAX).
     pub chunks: Arc<[ChunkRef]>,
     /// Chunks that are already here: all of them on a node that seeds.
     pub have: Bitmap,
-    /// Whether the object was seeded on this node, which then sends each chunk once before it repeats any.
-    /// Ignored unless `have` is full.
+    /// Whether the object was seeded on this node, which then sends each chunk once before it
+    /// repeats any. Ignored unless `have` is full.
     pub origin: bool,
-    /// Priority; higher goes first: a manifest before its content.
+    /// Objects with a higher priority go first, such as a manifest before its content.
     pub priority: u8,
 }
 
-/// Transfer of a chunk, reported by the driver.
+/// Result of a chunk transfer, reported by the driver.
 #[derive(Clone, Debug)]
 pub enum TransferEvent {
-    /// A complete chunk with the right hash arrived and was written. The driver can serve it from now on. Also
-    /// reported for chunks that were here already, which count as duplicates.
-    Verified {
-        /// The object.
-        object: ObjectId,
-        /// The chunk.
-        index: u32,
-        /// Sender of the chunk.
-        from: NodeId,
-    },
+    /// A complete chunk with the right hash arrived and was written. The driver can serve it from
+    /// now on. Also reported for chunks that were here already, which count as duplicates.
+    Verified { object: ObjectId, index: u32, from: NodeId },
     /// A chunk with a wrong hash or length arrived.
-    Corrupt {
-        /// The object.
-        object: ObjectId,
-        /// The chunk.
-        index: u32,
-        /// Sender of the chunk.
-        from: NodeId,
-    },
+    Corrupt { object: ObjectId, index: u32, from: NodeId },
     /// The connection has accepted all bytes of a chunk that this node wanted to upload.
-    Uploaded {
-        /// The receiver.
-        to: NodeId,
-        /// The object.
-        object: ObjectId,
-        /// The chunk.
-        index: u32,
-    },
+    Uploaded { to: NodeId, object: ObjectId, index: u32 },
     /// An upload failed or was canceled.
-    UploadFailed {
-        /// The receiver.
-        to: NodeId,
-        /// The object.
-        object: ObjectId,
-        /// The chunk.
-        index: u32,
-    },
+    UploadFailed { to: NodeId, object: ObjectId, index: u32 },
 }
 
-/// Order to the driver to start or stop an upload.
+/// Request to the driver to start or stop an upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransferCommand {
     /// Read a chunk and send it on the bulk connection, then report `Uploaded` or `UploadFailed`.
-    Upload {
-        /// Receiver of the chunk.
-        to: NodeId,
-        /// The object.
-        object: ObjectId,
-        /// The chunk.
-        index: u32,
-    },
+    Upload { to: NodeId, object: ObjectId, index: u32 },
     /// Cancel an upload if it has not ended. No result needs to be reported afterwards.
-    CancelUpload {
-        /// Receiver of the chunk.
-        to: NodeId,
-        /// The object.
-        object: ObjectId,
-        /// The chunk.
-        index: u32,
-    },
+    CancelUpload { to: NodeId, object: ObjectId, index: u32 },
 }
 
-/// Event that a swarm handles.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The node wants or serves an object. Ignored if the object is known, if `have` does not fit `chunks`,
-    /// or if [`OBJECTS_MAX`](super::OBJECTS_MAX) objects are known already.
+    /// The node wants or serves an object. Ignored if the object is known, if `have` does not fit
+    /// `chunks`, or if [`OBJECTS_MAX`](super::OBJECTS_MAX) objects are known already.
     Want(WantedObject),
     /// The node neither wants nor serves the object any more.
-    Forget {
-        /// The object.
-        object: ObjectId,
-    },
-    /// Releases that go before all others from now on, because groups return to them.
+    Forget { object: ObjectId },
+    /// Releases that take priority over all others from now on, because groups are rolling back to
+    /// them.
     Urgent(BTreeSet<ReleaseId>),
     /// The size of the mesh has changed.
     MeshSize {
         /// Number of members, including this one.
         nodes: usize,
     },
-    /// A node became a neighbor and its control connection is open. For an existing neighbor, updates its zone.
-    PeerUp {
-        /// The neighbor.
-        node: NodeId,
-        /// Zone of the neighbor.
-        zone: ZoneName,
-    },
+    /// A node became a neighbor and its control connection is open. For an existing neighbor,
+    /// updates its zone.
+    PeerUp { node: NodeId, zone: ZoneName },
     /// A node disconnected or is no longer a neighbor. All transfers to and from it have ended.
-    PeerDown {
-        /// The neighbor.
-        node: NodeId,
-    },
+    PeerDown { node: NodeId },
     /// A control message arrived.
-    Message {
-        /// Sender of the message.
-        from: NodeId,
-        /// The message.
-        message: SwarmMessage,
-    },
+    Message { from: NodeId, message: SwarmMessage },
     /// A chunk was received or sent, or could not be.
     Transfer(TransferEvent),
     /// The time of `poll_timeout` was reached.
     Timeout,
 }
 
-/// Action that a swarm requests from the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send a control message.
-    Send {
-        /// Receiver of the message.
-        to: NodeId,
-        /// The message.
-        message: SwarmMessage,
-    },
+    Send { to: NodeId, message: SwarmMessage },
     /// Start or stop an upload.
     Transfer(TransferCommand),
-    /// Every chunk of the object is verified here. Emitted once for each `Want`, at once if nothing was
-    /// missing. The driver itself knows which chunks it has written.
-    Complete {
-        /// The object.
-        object: ObjectId,
-    },
+    /// Every chunk of the object is verified here. Emitted once for each `Want`, at once if nothing
+    /// was missing. The driver itself knows which chunks it has written.
+    Complete { object: ObjectId },
     /// A peer did something that no honest peer does.
-    Misbehaved {
-        /// The peer.
-        node: NodeId,
-        /// Kind of misbehavior.
-        reason: Misbehavior,
-    },
+    Misbehaved { node: NodeId, reason: Misbehavior },
 }
 
 /// Behavior that no honest peer shows.
@@ -186,7 +114,7 @@ pub struct TransferProgress {
     pub bytes_have: u64,
     /// Size of the object, in bytes.
     pub bytes_total: u64,
-    /// Bytes that were new here, by sender.
+    /// Bytes of non-duplicate chunks, by sender.
     pub bytes_received: BTreeMap<NodeId, u64>,
     /// Bytes that arrived although they were here already.
     pub bytes_duplicate: u64,

@@ -1,27 +1,28 @@
-//! Limits how much data is on its way to this node, so that many senders do not fill its queue.
+//! Limits how much data is in flight to this node, so that many senders do not fill its queue.
 //!
-//! A chunk counts until it is on the disk, so the limits also follow the rate of a slow disk.
+//! The budget limits requested data. A credit limits what each neighbor may push without a request.
+//! A chunk counts until it is on the disk, so the limits also adapt to a slow disk.
 
 use core::time::Duration;
 
 use baton_base::time::Instant;
 
-/// Limit on data that is on its way to this node, as time at the recent rate. Longer than most round trips,
-/// so that the link limits the rate and not this budget.
+/// Limit on data in flight to this node, expressed as time at the recent rate. It is longer than
+/// most round trips, so that the link limits the rate and this budget does not.
 const BUDGET_TIME: Duration = Duration::from_millis(500);
 /// Minimum budget in bytes: enough to start on a fast link, and a third of a second at 50 Mbit/s.
 const BUDGET_MIN: u64 = 2 * 1024 * 1024;
-/// Minimum number of chunks on their way, whatever their size. A large chunk arrives slowly, because its
-/// sender serves others too, and a budget that follows the rate would fall with it. In `netsim scale` with
-/// chunks of 4 MiB, links of 160 Mbit/s and 100 nodes, a release took 1.6 times the lower bound, and 2.4
-/// times without this minimum. For larger chunks, [`BUDGET_MAX`] is the limit.
+/// Minimum number of chunks in flight, whatever their size. A large chunk arrives slowly, because
+/// its sender serves others too, so a budget that only follows the rate would keep shrinking. In
+/// `netsim scale` with chunks of 4 MiB, links of 160 Mbit/s and 100 nodes, a release takes 1.6
+/// times the lower bound, and 2.4 times without this minimum. For larger chunks, [`BUDGET_MAX`] is
+/// the limit.
 const CHUNKS_MIN: u64 = 16;
 /// Maximum budget in bytes, all of which the connections may hold in memory.
 const BUDGET_MAX: u64 = 64 * 1024 * 1024;
-/// Multiple of the budget that all senders together may send without a request. Few of them send at the same time, and a receipt
-/// may wait for other news.
+/// Multiple of the budget that all senders together may push without a request. Few of them send at
+/// the same time, and an ack may be delayed to be batched with other announcements.
 const CREDIT_FACTOR: u64 = 3;
-/// Interval at which the rate is measured.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Incoming data and its limits.
@@ -43,17 +44,14 @@ impl FlowControl {
         }
     }
 
-    /// Records that bytes were requested.
     pub fn on_requested(&mut self, bytes: u32) {
         self.requested_bytes += u64::from(bytes);
     }
 
-    /// Records that a request for so many bytes has ended.
     pub fn on_request_ended(&mut self, bytes: u32) {
         self.requested_bytes = self.requested_bytes.saturating_sub(u64::from(bytes));
     }
 
-    /// Records that bytes arrived.
     pub fn on_received(&mut self, bytes: u32) {
         self.window_bytes += u64::from(bytes);
     }
@@ -70,20 +68,20 @@ impl FlowControl {
         (self.window_start, self.window_bytes) = (now, 0);
     }
 
-    /// Returns the number of bytes that may be on their way to this node.
+    /// Returns the number of bytes that may be in flight to this node.
     pub fn budget(&self) -> u64 {
         let bytes = u128::from(self.bytes_per_second) * BUDGET_TIME.as_millis() / 1_000;
         u64::try_from(bytes).unwrap_or(u64::MAX).clamp(BUDGET_MIN, BUDGET_MAX)
     }
 
-    /// Returns whether so many more bytes may be requested.
+    /// Returns whether `bytes` more may be requested.
     pub fn may_request(&self, bytes: u32) -> bool {
         let least = (u64::from(bytes) * CHUNKS_MIN).min(BUDGET_MAX);
         let budget = self.budget().max(least);
         self.requested_bytes == 0 || self.requested_bytes + u64::from(bytes) <= budget
     }
 
-    /// Returns the number of bytes that each of `senders` may have on their way without a request.
+    /// Returns the number of unrequested bytes that each of `senders` may have in flight.
     pub fn credit(&self, senders: usize) -> u32 {
         let each = self.budget() * CREDIT_FACTOR / u64::try_from(senders.max(1)).unwrap_or(1);
         u32::try_from(each.min(self.budget())).unwrap_or(u32::MAX)

@@ -1,4 +1,5 @@
-//! Handles the messages of neighbors. Any of them may be a lie.
+//! Handles control messages from neighbors. No message is trusted, because a neighbor may be faulty
+//! or malicious.
 
 use super::event::{Misbehavior, Output, TransferCommand};
 use super::machine::Swarm;
@@ -10,7 +11,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
-/// Maximum number of queued requests of one neighbor. An honest one has at most half as many pending.
+/// Maximum number of queued requests of one neighbor. An honest one has at most half as many
+/// pending.
 pub(super) const REQUESTS_MAX: usize = 512;
 
 impl Swarm {
@@ -50,9 +52,10 @@ impl Swarm {
         }
     }
 
-    /// Returns whether a neighbor that joins the object now was not told of chunks that are here. A chunk can
-    /// overtake the first message of its sender, and is then announced only to the other neighbors. Without
-    /// an answer, this neighbor would send such chunks again and again.
+    /// Returns whether a neighbor that joins the object now has missed announcements of local
+    /// chunks. A chunk can overtake the first message of its sender, and is then announced only to
+    /// the other neighbors. Without a response, this neighbor would send such chunks again and
+    /// again.
     fn missed_announcements(&self, id: ObjectId, node: NodeId) -> bool {
         let object = self.objects.get(&id).filter(|object| !object.views.contains_key(&node));
         object.is_some_and(|object| !object.progress.bytes_received.is_empty())
@@ -86,7 +89,8 @@ impl Swarm {
         self.end_hold_offs(now, id);
     }
 
-    /// Counts a neighbor's chunks as copies if it may be asked for them now.
+    /// Decides whether a neighbor's chunks count as available copies. They do if the neighbor may
+    /// get requests now.
     pub(super) fn update_counted(&mut self, id: ObjectId, node: NodeId) {
         let is_too_far = self.is_in_remote_zone(node) && !self.may_import(id);
         let Some(object) = self.objects.get_mut(&id) else { return };
@@ -98,7 +102,7 @@ impl Swarm {
         );
     }
 
-    /// Ends the hold-offs of an object's origins that are over, so that these can be asked.
+    /// Ends the expired hold-offs of an object's origins, so that these origins can get requests.
     pub(super) fn end_hold_offs(&mut self, now: Instant, id: ObjectId) {
         let Some(object) = self.objects.get_mut(&id) else { return };
         let all_responded = object.views.len() >= self.links.len();
@@ -107,15 +111,15 @@ impl Swarm {
         }
     }
 
-    /// Ends the penalties that are over, so that these peers are asked again.
+    /// Ends expired penalties, so that these peers get requests again.
     pub(super) fn end_penalties(&mut self, now: Instant) {
         for (id, node) in self.peer_penalty.expire(now) {
             self.update_counted(id, node);
         }
     }
 
-    /// Tells a neighbor which chunks are here, if `needed`. This covers all announcements that were not sent
-    /// yet, except promises.
+    /// Sends a neighbor the list of local chunks, if `needed`. The list covers all pending
+    /// announcements, except promises.
     fn send_interest_if(&mut self, id: ObjectId, to: NodeId, needed: bool) {
         let Some(object) = self.objects.get(&id).filter(|_| needed) else { return };
         let interest = object.interest(id, false);
@@ -146,7 +150,7 @@ impl Swarm {
             self.on_neighbor_has_chunk(now, id, from, index);
         }
         have.iter().for_each(|index| self.on_neighbor_has_chunk(now, id, from, *index));
-        // The sender may wait for the receipt of an earlier chunk before it sends the promised ones.
+        // The sender may wait for the ack of an earlier chunk before it sends the promised ones.
         if !owed.is_empty() {
             self.send_acks(now, id, from);
         }

@@ -23,22 +23,19 @@ use baton_base::time::{Instant, earliest};
 
 /// Interval at which rates, credits and suspensions are checked while transfers are in progress.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(500);
-/// Time without new chunks after which a node asks its neighbors again what they have. This recovers from any lost
-/// message.
+/// Time without new chunks after which a node asks its neighbors again what they have. This
+/// recovers from any lost message.
 const REFRESH_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
 /// Maximum number of neighbors: twice those of a full mesh. The membership keeps fewer.
 const LINKS_MAX: usize = 128;
 
-/// Configuration of a swarm.
 #[derive(Clone, Debug)]
 pub struct SwarmConfig {
     /// Zone of the node.
     pub zone: ZoneName,
     /// Seed of the random choices.
     pub seed: u64,
-    /// Timing of the announcements to neighbors.
     pub announce_timing: AnnounceTiming,
-    /// Limits of the rates.
     pub bandwidth: Bandwidth,
 }
 
@@ -52,7 +49,7 @@ pub struct Swarm {
     pub(super) objects: BTreeMap<ObjectId, ObjectState>,
     /// Objects by priority, highest first.
     pub(super) order: Vec<ObjectId>,
-    /// Releases that go before all others.
+    /// Releases that take priority over all others.
     pub(super) urgent: BTreeSet<ReleaseId>,
     pub(super) bandwidth: Bandwidth,
     pub(super) upload_throttle: Throttle,
@@ -60,7 +57,6 @@ pub struct Swarm {
     pub(super) flow_control: FlowControl,
     pub(super) uploads: Uploads,
     pub(super) peer_penalty: PeerPenalties,
-    /// Number of uploads started so far.
     pub(super) uploads_started: u64,
     pub(super) announcements: Announcements,
     pub(super) outputs: VecDeque<Output>,
@@ -98,7 +94,8 @@ impl Swarm {
         self.objects.get(&object).map(|object| &object.progress)
     }
 
-    /// Returns whether an object was seeded here, and some of its chunks have not reached a first receiver.
+    /// Returns whether an object was seeded here, and some of its chunks have not reached a first
+    /// receiver.
     pub fn is_in_first_pass(&self, object: ObjectId) -> bool {
         self.objects.get(&object).is_some_and(|it| it.seeding.is_some() && !it.revealed)
     }

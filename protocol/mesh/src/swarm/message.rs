@@ -7,12 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::Bitmap;
 use baton_base::id::ReleaseId;
 
-/// Object that the swarm distributes: an ordered list of chunks.
+/// Identifies an object, the unit that the swarm distributes: an ordered list of chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ObjectId {
-    /// Release that the object is a part of.
     pub release: ReleaseId,
-    /// Part of the release.
     pub part: ReleasePart,
 }
 
@@ -37,31 +35,27 @@ impl fmt::Display for ObjectId {
 
 /// Control message of the swarm. A node ignores messages about objects that it does not know.
 ///
-/// The connection delivers the messages in order. When it breaks, the driver reports `PeerDown`, and at the
-/// next `PeerUp` both sides exchange their state again. In a large mesh, one side may accept the other as a
-/// neighbor first. Its messages are ignored until the other side does so too, which then asks for them again.
+/// The connection delivers the messages in order. When it breaks, the driver reports `PeerDown`,
+/// and at the next `PeerUp` both sides exchange their state again. In a large mesh, node A may
+/// accept node B as a neighbor before B accepts A. B ignores A's messages until then, and
+/// afterwards requests A's state again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SwarmMessage {
     /// The sender wants the object or has all of it. Replaces its previous `Interest`.
     Interest {
-        /// The object.
         object: ObjectId,
         /// Chunks that the sender serves.
         have: Bitmap,
-        /// Whether the object was seeded on the sender. Chunks that it sends without a request are owed to
-        /// the others. `have` stays empty until it has sent each chunk once.
+        /// Whether the object was seeded on the sender. The receiver must forward chunks that an
+        /// origin pushes to it. `have` stays empty until the origin has sent each chunk once.
         origin: bool,
-        /// Whether the sender asks for the receiver's own `Interest` in return.
+        /// Whether the sender requests the receiver's `Interest` in response.
         answer: bool,
     },
     /// The sender no longer serves or wants the object.
-    Leave {
-        /// The object.
-        object: ObjectId,
-    },
+    Leave { object: ObjectId },
     /// The sender has more chunks. Also acknowledges those that the receiver sent.
     Have {
-        /// The object.
         object: ObjectId,
         /// Chunks that the sender now serves.
         indexes: Vec<u32>,
@@ -69,40 +63,24 @@ pub enum SwarmMessage {
         owed: Vec<u32>,
     },
     /// The sender requests chunks.
-    Request {
-        /// The object.
-        object: ObjectId,
-        /// The chunks.
-        indexes: Vec<u32>,
-    },
+    Request { object: ObjectId, indexes: Vec<u32> },
     /// The sender no longer needs these chunks, which it had requested or was promised.
-    Cancel {
-        /// The object.
-        object: ObjectId,
-        /// The chunks.
-        indexes: Vec<u32>,
-    },
+    Cancel { object: ObjectId, indexes: Vec<u32> },
     /// The sender will not send these requested chunks, or could not use those that it received.
-    Refuse {
-        /// The object.
-        object: ObjectId,
-        /// The chunks.
-        indexes: Vec<u32>,
-    },
+    Refuse { object: ObjectId, indexes: Vec<u32> },
     /// Limit on data that the receiver sends to the sender without a request.
     Credit {
         /// Maximum number of bytes sent and not yet acknowledged by a `Have`. Zero pauses the flow.
         bytes: u32,
     },
-    /// To an origin: how far the sender can pass a chunk on.
+    /// Sent to an origin: the number of zones to which the sender can forward a chunk.
     Reach {
-        /// Number of zones of the sender and its neighbors.
+        /// Number of distinct zones among the sender and its neighbors.
         zones: u8,
     },
 }
 
 impl SwarmMessage {
-    /// Returns the object that the message is about, if it is about one.
     pub fn object(&self) -> Option<ObjectId> {
         match self {
             Self::Interest { object, .. }
@@ -115,7 +93,8 @@ impl SwarmMessage {
         }
     }
 
-    /// Returns the cost of processing this message, in chunk indexes. It is charged to the peer's budget.
+    /// Returns the cost of processing this message, in chunk indexes. It is charged to the peer's
+    /// budget.
     pub(super) fn cost(&self) -> u64 {
         match self {
             Self::Interest { have, .. } => 1 + u64::from(have.len() / 16),

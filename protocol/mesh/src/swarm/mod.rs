@@ -1,26 +1,33 @@
-//! Decides which chunk to request from which neighbor, and which to send first. The swarm never sees bytes.
+//! BitTorrent-like distribution of chunks: decides which chunk to request from which neighbor, and
+//! which to send first. The swarm never sees the bytes.
 //!
-//! The **origin**, where an object was seeded, sends each chunk once before it repeats any. A node that gets
-//! a chunk from the origin without a request *owes* it: it promises the chunk to all its other neighbors and
-//! sends it to them (Mutualcast). Chunks whose promise is late, and chunks that nobody promised, are
-//! requested (pulled), rarest first. This keeps the uplinks of all receivers busy from start to end, and a
-//! slow, late or silent node costs the others little. There is no choking and no tit-for-tat, because all
-//! nodes belong to one owner.
+//! An **object** is an ordered list of chunks: the manifest or the content of a release. The
+//! **origin** is the node where an object was seeded. It sends each chunk once before it repeats
+//! any (the **first pass**). A node that gets a chunk from the origin without a request *owes* the
+//! chunk: it promises the chunk to all its other neighbors and pushes it to them (Mutualcast). If a
+//! promised chunk is late, or nobody promised it, the node requests it, rarest first.
 //!
-//! * [`message`]: messages between two swarms; [`event`]: inputs from the driver and outputs to it
-//! * [`bitmap`]: a set of chunks
-//! * `seeding`: the first pass of the origin
-//! * `rarest`, `pending_requests`, `selection`: missing chunks, pending requests and late chunks
-//! * `origin_hold_off`, `peer_penalty`: peers not asked for a while: new origins, and senders of corrupt
-//!   chunks
-//! * `uploads`, `serve`: outgoing chunks; `zones`: the way of a chunk into each zone; `bandwidth`: limits of rates
-//! * `neighbor`, `inbox`, `announce`, `flow_control`: neighbors, announcements to them, limits on incoming
-//!   data
+//! This keeps the uplinks of all receivers busy from start to finish, and a slow or unreachable
+//! node costs the others little. There is no choking and no tit-for-tat, because all nodes belong
+//! to one owner.
 //!
-//! The driver must deliver the control messages of one neighbor in order. If it had to drop one, it reports
-//! `PeerDown` and `PeerUp`. It answers every `Upload` with `Uploaded` or `UploadFailed`, unless the upload
-//! was canceled or its receiver went down. It discards the bytes of chunks that are here already, but
-//! still reports them as `Verified`.
+//! - [`message`]: messages between two swarms
+//! - [`event`]: inputs from the driver and outputs to it
+//! - [`bitmap`]: a set of chunks
+//! - `seeding`: the first pass of the origin
+//! - `rarest`, `pending_requests`, `selection`: missing chunks, pending requests and late chunks
+//! - `origin_hold_off`, `peer_penalty`: peers that get no requests for a while (new origins, and
+//!   senders of corrupt chunks)
+//! - `uploads`, `serve`: outgoing chunks
+//! - `zones`: how a chunk enters each zone
+//! - `bandwidth`: rate limits
+//! - `neighbor`, `inbox`, `announce`, `flow_control`: neighbors, their messages, announcements to
+//!   them, and limits on incoming data
+//!
+//! The driver must deliver the control messages of one neighbor in order. If it had to drop one, it
+//! reports `PeerDown` and `PeerUp`. It responds to every `Upload` with `Uploaded` or
+//! `UploadFailed`, unless the upload was canceled or its receiver went down. It discards the bytes
+//! of duplicate chunks, but still reports them as `Verified`.
 
 mod announce;
 mod arrivals;
@@ -55,8 +62,9 @@ pub use event::{
 pub use machine::{Swarm, SwarmConfig};
 pub use message::{ObjectId, ReleasePart, SwarmMessage};
 
-/// Maximum number of chunks in one object, so that its bitmap (128 KiB) fits well into a control frame.
-/// Enough for 64 GiB in chunks of 64 KiB; the chunker uses larger ones from 16 GiB on.
+/// Maximum number of chunks in one object, so that its bitmap (128 KiB) fits well into a control
+/// frame. Enough for 64 GiB in chunks of 64 KiB; the chunker uses larger ones from 16 GiB on.
 pub const CHUNKS_MAX: u32 = 1 << 20;
-/// Maximum number of objects that a node wants or serves: two for each release that its services keep.
+/// Maximum number of objects that a node wants or serves: two for each release that its services
+/// keep.
 pub const OBJECTS_MAX: usize = 512;

@@ -1,4 +1,7 @@
-//! State of one neighbor that is independent of objects.
+//! What the swarm tracks for each neighbor across all objects: response time, suspension, credit
+//! and message budget.
+//!
+//! The credit is the number of unacknowledged bytes that the neighbor accepts without a request.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -9,60 +12,59 @@ use baton_base::backoff::Backoff;
 use baton_base::id::{NodeId, ZoneName};
 use baton_base::time::Instant;
 
-/// Expected response time of a neighbor that has not answered yet: long enough for a slow link.
+/// Expected response time of a neighbor that has not responded yet: long enough for a slow link.
 const RESPONSE_TIME_INITIAL: Duration = Duration::from_millis(1_000);
 /// Minimum expected response time. A disk or a scheduler may take as long.
 const RESPONSE_TIME_MIN: Duration = Duration::from_millis(100);
-/// Maximum expected response time. A slower neighbor is as good as silent.
+/// Maximum expected response time. A slower neighbor is as good as unreachable.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 /// Number of late requests in a row after which a neighbor is suspended.
 const STRIKES_MAX: u32 = 6;
-/// Durations of the suspensions.
 const SUSPENSION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
-/// Number of bytes that a neighbor accepts without a request before it has sent its credit: one of the
-/// largest chunks of an ordinary release.
+/// Number of bytes that a neighbor accepts without a request before it has sent its credit: one of
+/// the largest chunks of an ordinary release.
 const CREDIT_INITIAL: u64 = 256 * 1024;
 /// Time after which an unacknowledged chunk no longer counts against the credit.
 const UNACKED_AGE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of unacknowledged chunks that are remembered for each neighbor.
 const UNACKED_MAX: usize = 4_096;
-/// Number of chunk indexes that a neighbor may name per second, over all its messages. At 10 Gbit/s it gets
-/// 20,000 chunks of 64 KiB per second.
+/// Number of chunk indexes that a neighbor may name per second, over all its messages. At 10 Gbit/s
+/// it gets 20,000 chunks of 64 KiB per second.
 const BUDGET_PER_SECOND: u64 = 50_000;
 /// Maximum budget that a neighbor can save up: two bitmaps of a large object or a thousand batches.
 const BUDGET_MAX: u64 = 200_000;
 /// Minimum interval between two reports of a flood.
 const FLOOD_REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Time since its last request during which a neighbor is hot: it is told of new chunks soon.
+/// Time after its last request during which a neighbor counts as hot. New chunks are announced
+/// sooner to a hot neighbor.
 const HOT_DURATION: Duration = Duration::from_secs(2);
 
-/// State of one neighbor.
 #[derive(Debug)]
 pub(super) struct SwarmNeighbor {
     pub zone: ZoneName,
     /// Whether the neighbor is in another zone than this node.
     pub is_remote_zone: bool,
-    /// Number of zones to which the neighbor can pass a chunk on; 0 if it has not said so.
+    /// Number of zones to which the neighbor can forward a chunk; 0 if it has not reported it.
     pub reachable_zones: u8,
-    /// Use of the limit for the link to that zone.
+    /// Throttle for the bandwidth limit toward the neighbor's zone.
     pub throttle: Throttle,
     /// Smoothed response time of the neighbor.
     response_time: Duration,
-    /// The same after its last delivery, without the increases for requests that have been late since.
+    /// Smoothed response time as of the last delivery. Late requests do not increase it.
     request_timeout: Duration,
     strikes: u32,
     suspended_until: Option<Instant>,
     suspension: Backoff,
     /// Number of pending requests to the neighbor.
     pub pending_requests: u32,
-    /// Parts of slots that the uploads to the neighbor take.
+    /// Slot parts that the uploads to the neighbor occupy. See `uploads`.
     pub upload_parts: u32,
     /// Sequence number of the last upload to the neighbor.
     pub last_upload: u64,
     credit: u64,
     unacked: BTreeMap<(ObjectId, u32), (Instant, u32)>,
     unacked_bytes: u64,
-    /// Credit that the neighbor was last told.
+    /// Credit that this node last granted to the neighbor.
     pub granted_credit: u32,
     last_request: Option<Instant>,
     budget: u64,
@@ -96,7 +98,6 @@ impl SwarmNeighbor {
         }
     }
 
-    /// Sets the zone of the neighbor. `local_zone` is the zone of this node.
     pub fn set_zone(&mut self, zone: ZoneName, local_zone: &ZoneName) {
         self.is_remote_zone = zone != *local_zone;
         self.zone = zone;
@@ -107,7 +108,8 @@ impl SwarmNeighbor {
         self.response_time
     }
 
-    /// Returns how long a request may take before another neighbor is asked as well. A neighbor gains no time by being late.
+    /// Returns how long a request may take before the chunk is also requested from another
+    /// neighbor. A neighbor gains no time by being late.
     pub fn request_timeout(&self) -> Duration {
         self.request_timeout
     }
@@ -136,7 +138,6 @@ impl SwarmNeighbor {
         true
     }
 
-    /// Returns whether the neighbor is suspended.
     pub fn is_suspended(&self) -> bool {
         self.suspended_until.is_some()
     }
@@ -151,7 +152,8 @@ impl SwarmNeighbor {
         over
     }
 
-    /// Returns whether the neighbor accepts `bytes` more without a request. Any credit is enough for one chunk.
+    /// Returns whether the neighbor accepts `bytes` more without a request. Any credit is enough
+    /// for one chunk.
     pub fn has_credit_for(&self, bytes: u32) -> bool {
         let fits = self.unacked.is_empty() || self.unacked_bytes + u64::from(bytes) <= self.credit;
         fits && self.accepts_pushes()
@@ -162,7 +164,8 @@ impl SwarmNeighbor {
         self.credit > 0
     }
 
-    /// Returns whether an upload to the neighbor may start, if they may take `limit` parts of slots.
+    /// Returns whether an upload to the neighbor may start, given that its uploads may occupy
+    /// `limit` slot parts.
     pub fn is_free(&self, now: Instant, limit: u32) -> bool {
         self.upload_parts < limit && self.throttle.is_open(now)
     }
@@ -179,14 +182,15 @@ impl SwarmNeighbor {
         }
     }
 
-    /// Records that the neighbor has the chunk or cannot use it. Returns true if it was sent one.
+    /// Records that the neighbor has the chunk or cannot use it. Returns true if the chunk was sent
+    /// and not yet acknowledged.
     pub fn acknowledge(&mut self, object: ObjectId, index: u32) -> bool {
         let sent = self.unacked.remove(&(object, index));
         self.unacked_bytes -= sent.map_or(0, |(_, len)| u64::from(len));
         sent.is_some()
     }
 
-    /// Frees the credit of an object's chunks, for which no receipt can come any more.
+    /// Frees the credit that an object's chunks use, because no ack can come for them any more.
     pub fn forget(&mut self, object: ObjectId) {
         while let Some((&(_, index), _)) =
             self.unacked.range((object, 0)..=(object, u32::MAX)).next()
@@ -195,7 +199,7 @@ impl SwarmNeighbor {
         }
     }
 
-    /// Removes and returns the chunks whose receipt is long overdue. They no longer use up credit.
+    /// Removes and returns the chunks whose ack is long overdue, which frees their credit.
     pub fn expire(&mut self, now: Instant) -> Vec<(ObjectId, u32)> {
         let old = |sent: &Instant| now.since(*sent) >= UNACKED_AGE_MAX;
         let expired = self.unacked.iter().filter(|(_, (sent, _))| old(sent));
@@ -206,12 +210,10 @@ impl SwarmNeighbor {
         expired
     }
 
-    /// Returns whether receipts are outstanding.
     pub fn has_unacked(&self) -> bool {
         !self.unacked.is_empty()
     }
 
-    /// Records that the neighbor requested chunks.
     pub fn record_request(&mut self, now: Instant) {
         self.last_request = Some(now);
     }
@@ -221,7 +223,8 @@ impl SwarmNeighbor {
         self.last_request.is_some_and(|at| now.since(at) < HOT_DURATION)
     }
 
-    /// Charges the cost of a message to the neighbor's budget (a token bucket). Returns false if it is too low.
+    /// Charges the cost of a message to the neighbor's budget (a token bucket). Returns false if
+    /// the budget is too low.
     pub fn try_charge(&mut self, now: Instant, cost: u64) -> bool {
         let earned = now.since(self.budget_at).as_micros() * u128::from(BUDGET_PER_SECOND);
         let earned = u64::try_from(earned / 1_000_000).unwrap_or(u64::MAX);
@@ -242,10 +245,10 @@ impl SwarmNeighbor {
     }
 }
 
-/// Neighbors by node id.
 pub(super) type SwarmNeighbors = BTreeMap<NodeId, SwarmNeighbor>;
 
-/// Exponentially weighted mean with a weight of 1/8, like TCP's smoothed round-trip time (RFC 6298).
+/// Exponentially weighted mean with a weight of 1/8, like TCP's smoothed round-trip time (RFC
+/// 6298).
 pub(super) fn smooth(old: Duration, new: Duration) -> Duration {
     (old * 7 + new) / 8
 }

@@ -1,4 +1,8 @@
-//! State of one object on this node: its chunks here, the pending requests, and the chunks of the neighbors.
+//! State of one object on this node: the local chunks, the pending requests, and the chunks of each
+//! neighbor.
+//!
+//! A push is a chunk that is sent without a request, and a promise announces a push. The endgame is
+//! the phase in which few chunks are missing and all of them are in flight.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
@@ -20,18 +24,18 @@ use baton_base::time::Instant;
 
 /// Expected delay of a promised chunk before any has arrived.
 const PUSH_DELAY_INITIAL: Duration = Duration::from_millis(1_000);
-/// Age at which a promise counts as late: a multiple of the usual delay, and a minimum. With twice the delay and 250 ms, twenty
-/// receivers on shaped links got a sixth of the chunks twice.
+/// Age at which a promise counts as late, as (multiple of the usual delay, minimum). With (2, 250
+/// ms), twenty receivers on shaped links get a sixth of the chunks twice.
 const PUSH_TIMEOUT: (u32, Duration) = (4, Duration::from_millis(1_500));
-/// The same in the endgame, when the links have room for a second copy.
+/// Like [`PUSH_TIMEOUT`], for the endgame, when the links have room for a second copy.
 const ENDGAME_PUSH_TIMEOUT: (u32, Duration) = (1, Duration::from_millis(500));
 /// Age from which a promise always counts as late.
 const PUSH_TIMEOUT_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of missing chunks in the endgame. If all of them are on their way, a node waits half as
-/// long before it asks another neighbor, because nothing else is left to do.
+/// Maximum number of missing chunks in the endgame. If all of them are in flight, a node waits half
+/// as long before it tries another neighbor, because it has nothing else to do.
 const ENDGAME_CHUNKS: u32 = 32;
-/// Maximum number of consecutive chunks, sent without a request, that a neighbor may leave unconfirmed. After
-/// that, the neighbor gets chunks of the object only on request.
+/// Maximum number of consecutive pushes that a neighbor may leave unacknowledged. After that, the
+/// neighbor gets chunks of the object only on request.
 pub(super) const FAILED_PUSHES_MAX: u32 = 3;
 /// Maximum number of senders whose bytes are counted individually.
 const SENDERS_MAX: usize = 1_024;
@@ -41,7 +45,7 @@ const SENDERS_MAX: usize = 1_024;
 pub(super) struct PendingAnnouncements {
     pub have: Vec<u32>,
     pub owed: Vec<u32>,
-    /// Whether one of the chunks came from the neighbor.
+    /// Whether one of the chunks came from the neighbor, so that the announcement acknowledges it.
     pub has_ack: bool,
     /// Time at which the announcements are due.
     pub due: Option<Instant>,
@@ -55,15 +59,16 @@ pub(super) struct NeighborView {
     pub have: Bitmap,
     /// Whether the object was seeded on the neighbor.
     pub origin: bool,
-    /// Whether the neighbor's chunks count as copies. They do unless it has a penalty, is suspended for being
-    /// late, is held off as an origin, or is in a zone from which this node does not import.
+    /// Whether the neighbor's chunks count as available copies. They do unless the neighbor has a
+    /// penalty, is suspended for being late, is held off as an origin, or is in a zone from which
+    /// this node does not import.
     pub counted: bool,
     /// Chunks that the neighbor requested.
     pub requests: VecDeque<u32>,
     /// Chunks that this node owes to the neighbor, oldest first. Contains each chunk at most once.
     pub owed: VecDeque<u32>,
-    /// Number of chunks sent without a request that the neighbor could not use or never confirmed, since it
-    /// last confirmed one.
+    /// Number of pushed chunks that the neighbor could not use or never acknowledged, since its
+    /// last ack.
     pub failed_pushes: u32,
     pub announcements: PendingAnnouncements,
 }
@@ -97,10 +102,11 @@ pub(super) struct ObjectState {
     pub rarest: RarestFirst,
     pub requests: ChunkRequests,
     pub seeding: Option<FirstPass>,
-    /// Whether neighbors may see which chunks are here. An origin hides them until it has sent each one once.
+    /// Whether neighbors may see which chunks are here. An origin hides them until it has sent each
+    /// one once.
     pub revealed: bool,
     pub views: BTreeMap<NodeId, NeighborView>,
-    /// Whether chunks may wait to be sent. Avoids a scan of the many views, which are mostly idle.
+    /// False if no chunk waits to be sent. Avoids a scan of the many views, which are mostly idle.
     pub may_have_work: bool,
     pub origin_hold_off: OriginHoldOff,
     pub import: ImportState,
@@ -151,7 +157,6 @@ impl ObjectState {
         self.chunks.get(index as usize).map(|chunk| chunk.len)
     }
 
-    /// Returns whether chunks are missing here.
     pub fn is_incomplete(&self) -> bool {
         !self.have.is_full()
     }
@@ -168,7 +173,7 @@ impl ObjectState {
         self.revealed && self.have.contains(index)
     }
 
-    /// Returns the message that tells neighbors which chunks are here.
+    /// Returns the `Interest` message that lists the local chunks.
     pub fn interest(&self, object: ObjectId, answer: bool) -> SwarmMessage {
         let hidden = || Bitmap::empty(self.have.len());
         let have = if self.revealed { self.have.clone() } else { hidden() };
@@ -186,7 +191,7 @@ impl ObjectState {
         (f64::from(len) / f64::from(self.average_chunk_len().max(1))).max(1.0)
     }
 
-    /// Returns whether few chunks are missing and all of them are on their way.
+    /// Returns whether few chunks are missing and all of them are in flight.
     pub fn is_endgame(&self) -> bool {
         let missing = self.have.len() - self.have.count();
         missing <= ENDGAME_CHUNKS && self.rarest.nothing_ready()
@@ -261,7 +266,8 @@ impl ObjectState {
         }
     }
 
-    /// Records that an upload failed or was not confirmed. An origin sends the chunk to another neighbor then.
+    /// Records that an upload failed or was not acknowledged. An origin then sends the chunk to
+    /// another neighbor.
     pub fn record_push_failure(&mut self, node: NodeId, index: u32) {
         if let Some(view) = self.views.get_mut(&node) {
             view.failed_pushes = view.failed_pushes.saturating_add(1);

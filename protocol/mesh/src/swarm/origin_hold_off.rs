@@ -1,5 +1,7 @@
-//! Origins that are not asked yet. All nodes share the uplink of an origin, and its answer to a new node is
-//! often the first. It is asked for chunks only once the other neighbors have said what they have.
+//! Delays requests to an origin until the other neighbors have reported which chunks they have.
+//!
+//! All nodes share the uplink of an origin, and the origin is often the first to respond to a new
+//! node. Without this hold-off, the new node would request its chunks from the origin.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -7,8 +9,8 @@ use std::collections::BTreeMap;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
-/// Maximum hold-off of an origin while neighbors have yet to answer; some do not know the object and never
-/// will. As long as scheduling and batched announcements take.
+/// Maximum hold-off while neighbors have not responded yet. Some do not know the object and never
+/// respond. The time covers scheduling delays and batched announcements.
 const HOLD_OFF_MAX: Duration = Duration::from_millis(500);
 
 /// Origins of one object that are held off. At most one for each neighbor.
@@ -18,12 +20,11 @@ pub(super) struct OriginHoldOff {
 }
 
 impl OriginHoldOff {
-    /// Starts the hold-off of an origin that has shown its chunks for the first time.
+    /// Starts the hold-off of an origin that has revealed its chunks for the first time.
     pub fn start(&mut self, now: Instant, origin: NodeId) {
         self.until.insert(origin, now.after(HOLD_OFF_MAX));
     }
 
-    /// Returns whether `node` is held off.
     pub fn contains(&self, node: NodeId) -> bool {
         self.until.contains_key(&node)
     }
@@ -32,7 +33,8 @@ impl OriginHoldOff {
         self.until.remove(&node);
     }
 
-    /// Ends the hold-offs that are over, or all if every neighbor has answered. Returns the nodes concerned.
+    /// Ends the expired hold-offs, or all of them if every neighbor has responded. Returns the
+    /// released origins.
     pub fn expire(&mut self, now: Instant, all_responded: bool) -> Vec<NodeId> {
         let expired = self.until.iter().filter(|(_, until)| all_responded || **until <= now);
         let expired: Vec<NodeId> = expired.map(|(&node, _)| node).collect();

@@ -1,6 +1,8 @@
-//! Penalties for peers that sent a corrupt chunk. Such a peer is not asked for that object for a while, and
-//! longer each further time. No penalty is permanent: a bad link or memory may be repaired, and the peer may
-//! be the only one that has the object. An hour without corrupt chunks clears the record.
+//! Penalties for peers that sent a corrupt chunk. Such a peer gets no requests for that object for
+//! a while, and for longer each further time.
+//!
+//! No penalty is permanent: a bad link or memory may be repaired, and the peer may be the only one
+//! that has the object. An hour without corrupt chunks clears the record.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -10,7 +12,6 @@ use baton_base::backoff::Backoff;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
-/// Durations of the penalties.
 const PENALTY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(3_600));
 /// Time without corrupt chunks after which the record is cleared.
 const PENALTY_RETENTION: Duration = Duration::from_secs(3_600);
@@ -20,19 +21,21 @@ const PENALTIES_MAX: usize = 4_096;
 #[derive(Clone, Copy, Debug)]
 struct Penalty {
     until: Instant,
-    /// Whether the penalty is over, so that the node is asked again.
+    /// Whether the penalty has expired, so that the node gets requests again.
     expired: bool,
     backoff: Backoff,
 }
 
-/// Penalties by object and node. They remain when the neighbor or the object is removed, as both may come back.
+/// Penalties by object and node. They remain when the neighbor or the object is removed, as both
+/// may come back.
 #[derive(Debug, Default)]
 pub(super) struct PeerPenalties {
     penalties: BTreeMap<(ObjectId, NodeId), Penalty>,
 }
 
 impl PeerPenalties {
-    /// Starts a penalty after a corrupt chunk from `node`. Ignored during a penalty: that chunk was already on its way.
+    /// Starts a penalty after a corrupt chunk from `node`. Ignored during a penalty, because that
+    /// chunk was already in flight.
     pub fn penalize(&mut self, now: Instant, object: ObjectId, node: NodeId) {
         self.penalties
             .retain(|_, penalty| !penalty.expired || now.since(penalty.until) < PENALTY_RETENTION);
@@ -47,7 +50,6 @@ impl PeerPenalties {
         self.penalties.insert(key, Penalty { until, expired: false, backoff });
     }
 
-    /// Returns whether `node` is not asked for `object` now.
     pub fn is_penalized(&self, object: ObjectId, node: NodeId) -> bool {
         self.penalties.get(&(object, node)).is_some_and(|penalty| !penalty.expired)
     }

@@ -1,16 +1,13 @@
-//! Pending requests for chunks: the node that was asked for each chunk, and the deadline.
+//! Pending chunk requests, indexed by chunk and by deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
-/// Request for one chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ChunkRequest {
-    /// Node that was asked.
     pub to: NodeId,
-    /// Time of the request.
     pub sent_at: Instant,
     /// Time from which the request is late.
     pub deadline: Instant,
@@ -29,7 +26,6 @@ impl ChunkRequests {
         self.by_chunk.entry(index).or_default().push(request);
     }
 
-    /// Returns the pending requests for a chunk.
     pub fn for_chunk(&self, index: u32) -> &[ChunkRequest] {
         self.by_chunk.get(&index).map_or(&[], Vec::as_slice)
     }
@@ -54,7 +50,6 @@ impl ChunkRequests {
         Some(request)
     }
 
-    /// Returns the chunks that a node was asked for.
     pub fn requested_from(&self, node: NodeId) -> Vec<u32> {
         let to_node = self.deadlines.iter().filter(|(_, _, to)| *to == node);
         to_node.map(|&(_, index, _)| index).collect()
@@ -79,12 +74,10 @@ impl ChunkRequests {
         request.deadline = deadline;
     }
 
-    /// Returns the number of pending requests.
     pub fn len(&self) -> usize {
         self.deadlines.len()
     }
 
-    /// Returns the earliest deadline.
     pub fn first_deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|(deadline, ..)| *deadline)
     }

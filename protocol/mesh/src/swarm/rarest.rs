@@ -1,7 +1,8 @@
 //! Tracks which missing chunks can be requested, rarest first.
 //!
-//! Rarest first keeps the pieces in a swarm diverse (Legout et al., "Rarest first and choke algorithms are
-//! enough", IMC 2006). Each change costs O(log chunks); nothing here scans all chunks.
+//! Rarest first keeps the pieces in a swarm diverse (Legout et al., "Rarest first and choke
+//! algorithms are enough", IMC 2006). Each change costs O(log chunks); nothing here scans all
+//! chunks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,15 +15,13 @@ use super::Bitmap;
 /// Transfer state of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ChunkState {
-    /// The chunk is here.
     Local,
-    /// No neighbor that counts has the chunk.
+    /// No neighbor that may get requests has the chunk.
     Unavailable,
     /// A neighbor promised to send the chunk without a request.
     Promised,
     /// The chunk can be requested.
     Ready,
-    /// The chunk was requested.
     Requested,
 }
 
@@ -34,16 +33,15 @@ struct Chunk {
     state: ChunkState,
     copies: u16,
     tie: u32,
-    /// Whether a promise for the chunk was not kept in time. No second promise is waited for.
+    /// Whether a promise for the chunk was not kept in time. The node then does not wait for a
+    /// second promise.
     promise_broken: bool,
 }
 
 /// Promise to send a chunk without a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ChunkPromise {
-    /// Node that made the promise.
     pub by: NodeId,
-    /// Time of the promise.
     pub at: Instant,
 }
 
@@ -53,7 +51,7 @@ pub(super) struct RarestFirst {
     chunks: Vec<Chunk>,
     ready: BTreeSet<Rank>,
     promises: BTreeMap<u32, ChunkPromise>,
-    /// Promises by age. Entries that are no longer in `promises` are skipped.
+    /// Promises by age. Entries that are not in `promises` are stale and are skipped.
     oldest: VecDeque<(Instant, u32)>,
     /// Nodes whose promises are late, for chunks that have not been requested yet.
     late: BTreeMap<u32, NodeId>,
@@ -114,7 +112,8 @@ impl RarestFirst {
         self.chunks.get(index as usize).map(|chunk| chunk.state)
     }
 
-    /// Waits for a promised chunk instead of requesting it, unless an earlier promise for it was broken.
+    /// Waits for a promised chunk instead of requesting it, unless an earlier promise for it was
+    /// broken.
     pub fn promise(&mut self, index: u32, by: NodeId, at: Instant) {
         let Some(chunk) = self.chunks.get(index as usize) else { return };
         if chunk.promise_broken
@@ -151,7 +150,6 @@ impl RarestFirst {
         }
     }
 
-    /// Returns whether a promise of `node` is waited for.
     pub fn has_promise_from(&self, node: NodeId) -> bool {
         self.promises.values().any(|promise| promise.by == node)
     }
@@ -164,7 +162,8 @@ impl RarestFirst {
         self.update_availability(index);
     }
 
-    /// Records that the chunk was requested. Returns the node whose late promise that replaces, if any.
+    /// Records that the chunk was requested. Returns the node whose late promise the request
+    /// replaces, if any.
     pub fn mark_requested(&mut self, index: u32) -> Option<NodeId> {
         self.leave_ready(index, ChunkState::Requested);
         self.late.remove(&index)
@@ -177,7 +176,7 @@ impl RarestFirst {
         }
     }
 
-    /// Records that the chunk is here. Returns the promise that was waited for, if any.
+    /// Records that the chunk has arrived. Returns its pending promise, if any.
     pub fn mark_received(&mut self, index: u32) -> Option<ChunkPromise> {
         self.leave_ready(index, ChunkState::Local);
         self.late.remove(&index);
@@ -189,8 +188,9 @@ impl RarestFirst {
         self.ready.is_empty()
     }
 
-    /// Returns up to `count` chunks that can be requested: half of them the rarest, half from a random
-    /// position on. Without the second half, rare chunks whose few holders are busy would hold up all others.
+    /// Returns up to `count` chunks that can be requested: half of them the rarest, half from a
+    /// random position on. Without the second half, rare chunks whose few holders are busy would
+    /// hold up all others.
     pub fn candidates(&self, count: usize, rng: &mut Rng) -> Vec<u32> {
         let rarest = self.ready.iter().take(count / 2);
         let mut found: Vec<u32> = rarest.map(|rank| rank.2).collect();

@@ -1,8 +1,10 @@
 //! First pass of an origin: each chunk is sent once before any is sent twice.
 //!
-//! The first receiver of a chunk owes it to all others (Mutualcast: Li, Chou, Zhang, "Mutualcast: an
-//! efficient mechanism for one-to-many content distribution", 2005). So the next chunk goes to the receiver
-//! that has the least left to pass on, and to none that takes much longer than the others.
+//! The first receiver of a chunk must forward it to all other nodes (Mutualcast: Li, Chou, Zhang,
+//! "Mutualcast: an efficient mechanism for one-to-many content distribution", 2005). A receiver's
+//! *debt* is the number of copies that it still has to forward. Its *turnaround* is the time until
+//! most nodes have a chunk that it received. The next chunk goes to the receiver with the least
+//! debt, unless that receiver is much slower than the others.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,28 +16,32 @@ use baton_base::id::NodeId;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 
-/// Multiple of the median turnaround from which on a receiver is too slow to be a first receiver.
+/// A receiver whose turnaround exceeds this multiple of the median is too slow to be a first
+/// receiver.
 const SLOW_FACTOR: u32 = 3;
 /// Minimum turnaround of a slow receiver. Scheduling and batched announcements take as long.
 const SLOW_MIN: Duration = Duration::from_millis(500);
-/// A chunk is turned around once at most one in this many of the nodes that lacked it still lacks it. The
-/// first receiver is not to blame for the slowest nodes.
+/// A chunk counts as forwarded once at most one in this many of the nodes that needed it is still
+/// missing it. The first receiver is not to blame for the slowest nodes.
 const STRAGGLER_FRACTION: u32 = 4;
-/// A receiver lags if the median one is ahead of it by one in so many of the chunks sent so far, and by at least so many chunks.
+/// (divisor, minimum): a receiver lags if the median receiver is ahead of it by more than
+/// `sent / divisor` chunks, and by more than `minimum` chunks.
 const LAG_THRESHOLD: (u32, u32) = (4, 32);
 
-/// Chunk that its first receiver has to pass on.
+/// Assignment of a chunk to its first receiver, which has to forward it.
 #[derive(Debug)]
 struct ChunkAssignment {
     to: NodeId,
     at: Instant,
-    /// Number of neighbors that lacked the chunk when it was sent, without the first receiver.
+    /// Number of neighbors that were missing the chunk when it was sent, not counting the first
+    /// receiver.
     missing_initially: u32,
     /// Number of these neighbors that have not announced the chunk yet.
     missing: u32,
-    /// Whether `to` has confirmed the chunk.
+    /// Whether `to` has acknowledged the chunk.
     received: bool,
-    /// Whether `to` was late already, so that no better receiver lacked the chunk.
+    /// Whether `to` was already late when it got the chunk, which means that no better receiver was
+    /// missing it.
     is_last_resort: bool,
 }
 
@@ -48,33 +54,35 @@ impl ChunkAssignment {
 /// State of one first receiver.
 #[derive(Debug, Default)]
 struct ReceiverStats {
-    /// Number of copies that the receiver still has to pass on, over all its chunks.
+    /// Number of copies that the receiver still has to forward, over all its chunks.
     debt: u64,
     /// Smoothed time until most nodes have a chunk of this receiver.
     turnaround: Option<Duration>,
-    /// Smoothed time until the receiver confirms a chunk.
+    /// Smoothed time until the receiver acknowledges a chunk.
     ack_delay: Option<Duration>,
-    /// Whether a chunk was taken back from the receiver, which has confirmed none since.
+    /// Whether a chunk was taken back from the receiver, and it has acknowledged none since.
     is_late: bool,
-    /// Chunks of this receiver that are not turned around yet, oldest first.
+    /// Chunks of this receiver that do not count as forwarded yet, oldest first.
     open: BTreeSet<(Instant, u32)>,
 }
 
 impl ReceiverStats {
-    /// Returns the turnaround time, taking into account how long the oldest open chunk has taken so far.
+    /// Returns the turnaround time, taking into account how long the oldest open chunk has taken so
+    /// far.
     fn current_turnaround(&self, now: Instant) -> Option<Duration> {
         let open = self.open.first().map(|(at, _)| now.since(*at));
         self.turnaround.map_or(open, |past| Some(open.map_or(past, |open| past.max(open))))
     }
 }
 
-/// First pass of an origin: the unsent chunks, and what became of the others.
+/// First pass of an origin: the unsent chunks, and the progress of the sent ones.
 #[derive(Debug)]
 pub(super) struct FirstPass {
     unsent: BTreeSet<u32>,
-    /// Position at which to go on. Random at first, so that two origins of one object begin with different chunks.
+    /// Index at which to continue. Random at first, so that two origins of one object start with
+    /// different chunks.
     cursor: u32,
-    /// Number of chunks that were entrusted so far.
+    /// Number of chunks that were assigned so far.
     sent: u32,
     assignments: BTreeMap<u32, ChunkAssignment>,
     /// Chunks that were sent and that their first receiver has not confirmed, oldest first.
@@ -113,9 +121,11 @@ impl FirstPass {
         self.in_order().find(|index| fits(*index))
     }
 
-    /// Skips the next chunks that no neighbor accepts without a request. Nodes that lack them request them after
-    /// the first pass. One call skips them all, because no later event may come to skip the rest. They are nearly
-    /// all chunks if little has changed since the last release.
+    /// Skips the next chunks that no neighbor accepts as a push. Nodes that are missing them
+    /// request them after the first pass.
+    ///
+    /// One call skips all such chunks, because there may be no later event to skip the rest. If
+    /// little has changed since the last release, that is nearly all chunks.
     pub fn skip_while(&mut self, needless: impl Fn(u32) -> bool) {
         let needless: Vec<u32> = self.in_order().take_while(|index| needless(*index)).collect();
         needless.iter().for_each(|index| {
@@ -123,7 +133,7 @@ impl FirstPass {
         });
     }
 
-    /// Records that the chunk goes to `to`, which owes it to `missing` others.
+    /// Records that the chunk goes to `to`, which has to forward it to `missing` other nodes.
     pub fn assign(&mut self, now: Instant, index: u32, to: NodeId, missing: u32) {
         self.unsent.remove(&index);
         self.cursor = index + 1;
@@ -145,7 +155,7 @@ impl FirstPass {
         receiver.open.insert((now, index));
     }
 
-    /// Returns the number of copies that a receiver still has to pass on.
+    /// Returns the number of copies that a receiver still has to forward.
     pub fn debt(&self, node: NodeId) -> u64 {
         self.receivers.get(&node).map_or(0, |receiver| receiver.debt)
     }
@@ -156,7 +166,7 @@ impl FirstPass {
         (median(paces).unwrap_or_default() * SLOW_FACTOR).max(SLOW_MIN)
     }
 
-    /// Returns whether a receiver is late with a receipt, or takes longer than `slow_threshold` to turn a chunk around.
+    /// Returns whether a receiver is late with an ack, or its turnaround exceeds `slow_threshold`.
     pub fn is_slow(&self, now: Instant, node: NodeId, slow_threshold: Duration) -> bool {
         let is_slow = |receiver: &ReceiverStats| {
             receiver.is_late
@@ -165,8 +175,10 @@ impl FirstPass {
         self.receivers.get(&node).is_some_and(is_slow)
     }
 
-    /// Returns the number of chunks below which a receiver lags, given those of all receivers. Its turnaround does not show that,
-    /// because others pass its chunks on. But its link is full, and a chunk would wait there while all others need it.
+    /// Returns the chunk count below which a receiver lags, given the counts of all receivers.
+    ///
+    /// The turnaround does not reveal such a receiver, because other nodes forward its chunks. But
+    /// its link is full, and a chunk would wait there while all other nodes need it.
     pub fn lag_threshold(&self, counts: impl Iterator<Item = u32>) -> u32 {
         median(counts)
             .unwrap_or_default()
@@ -213,8 +225,8 @@ impl FirstPass {
         }
     }
 
-    /// Takes an overdue chunk back from its first receiver once every chunk was sent, so that it goes to
-    /// another one. Returns the chunk and that receiver.
+    /// Takes an overdue chunk back from its first receiver once every chunk was sent, so that it
+    /// goes to another one. Returns the chunk and that receiver.
     pub fn take_back(&mut self, now: Instant) -> Option<(u32, NodeId)> {
         let index = self.overdue_at(now).filter(|(at, _)| *at <= now)?.1;
         let to = self.assignments.get(&index)?.to;
@@ -227,11 +239,13 @@ impl FirstPass {
         Some((index, to))
     }
 
-    /// Returns the oldest unconfirmed chunk and the time at which to take it back, once all chunks are sent.
+    /// Returns the oldest unconfirmed chunk and the time at which to take it back, once all chunks
+    /// are sent.
     pub fn overdue_at(&self, now: Instant) -> Option<(Instant, u32)> {
         let &(at, index) = self.unconfirmed.first().filter(|_| self.all_sent())?;
         let assignment = self.assignments.get(&index)?;
-        // A turnaround takes several times as long as a receipt, and among few receivers it grows with this very wait.
+        // Use the ack delay: a turnaround takes several times as long, and with few receivers this
+        // wait itself would increase it.
         let others = self.receivers.iter().filter(|(node, _)| **node != assignment.to);
         let usual = median(others.filter_map(|(_, it)| it.ack_delay))
             .filter(|_| !assignment.is_last_resort);
@@ -239,7 +253,8 @@ impl FirstPass {
         Some((at.after(timeout.min(self.slow_threshold(now))), index))
     }
 
-    /// Removes a neighbor that is gone and had `have`. Its chunks are sent again unless `elsewhere` is true for them.
+    /// Removes a disconnected neighbor, which had the chunks in `have`. Chunks that were assigned
+    /// to it are sent again, unless `elsewhere` returns true for them.
     pub fn remove_neighbor(
         &mut self,
         now: Instant,

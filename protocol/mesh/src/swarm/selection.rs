@@ -1,4 +1,5 @@
-//! Requests missing chunks, and late ones from another neighbor.
+//! Chooses the neighbor from which each missing chunk is requested, and retries late requests with
+//! another neighbor.
 
 use super::inbox::REQUESTS_MAX;
 use super::machine::Swarm;
@@ -11,19 +12,22 @@ use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use std::collections::BTreeMap;
 
-/// Maximum number of chunks considered at once, so that an event costs the same however many are missing.
+/// Maximum number of chunks considered at once, so that an event costs the same however many are
+/// missing.
 const CANDIDATES_MAX: usize = 64;
-/// Maximum number of neighbors that are asked for one chunk at the same time.
+/// Maximum number of neighbors from which one chunk is requested at the same time.
 const REQUESTS_PER_CHUNK_MAX: usize = 3;
-/// Minimum number of requests that any neighbor may have pending, so that it never waits for the next one.
+/// Minimum number of requests that any neighbor may have pending, so that it never waits for the
+/// next one.
 const PIPELINE_MIN: u64 = 2;
-/// Cost factor of a chunk from another zone. Outweighs a full pipeline of requests to a neighbor in the own zone.
+/// Cost factor of a chunk from another zone. Outweighs a full pipeline of requests to a neighbor in
+/// the local zone.
 const REMOTE_ZONE_COST: u64 = 1_000;
 /// Cost factor of a chunk from the origin, whose uplink all nodes share.
 const ORIGIN_COST: u64 = 4;
 
 impl Swarm {
-    /// Requests as many chunks as may be on their way at once.
+    /// Requests as many chunks as may be in flight at once.
     pub(super) fn pull(&mut self, now: Instant) {
         for position in 0..self.order.len() {
             let Some(&id) = self.order.get(position) else { return };
@@ -89,7 +93,8 @@ impl Swarm {
         }
     }
 
-    /// Ends one request. Returns true if it was pending. If it was the last one, the chunk can be requested again.
+    /// Ends one request. Returns true if it was pending. If it was the last one, the chunk can be
+    /// requested again.
     pub(super) fn end_request(&mut self, id: ObjectId, index: u32, to: NodeId) -> bool {
         let Some(object) = self.objects.get_mut(&id) else { return false };
         if object.requests.remove(index, to).is_none() {
@@ -155,14 +160,15 @@ impl Swarm {
         }
     }
 
-    /// Stops asking a neighbor that does not answer. Its chunks no longer count as copies.
+    /// Stops sending requests to a neighbor that does not respond. Its chunks do not count as
+    /// copies meanwhile.
     fn suspend(&mut self, node: NodeId) {
         for id in self.order.clone() {
             self.cancel_requests_to(id, node);
         }
     }
 
-    /// Cancels the pending requests to a neighbor that is not to be asked now.
+    /// Cancels the pending requests to a neighbor that is suspended or penalized.
     pub(super) fn cancel_requests_to(&mut self, id: ObjectId, node: NodeId) {
         let indexes = self.end_requests_to(id, node);
         if !indexes.is_empty() {
@@ -172,10 +178,14 @@ impl Swarm {
     }
 }
 
-/// Returns the neighbor with the lowest cost for a chunk, among those with room for one more request. Returns
-/// `None` if that is the origin and a busy neighbor costs less. That neighbor is worth waiting for: few nodes
-/// have the chunk yet, and all others would turn to the origin. A neighbor in another zone
-/// is asked only if none in the own zone has the chunk, or if a request for it is already late.
+/// Returns the neighbor with the lowest cost for a chunk, among those with room for one more
+/// request.
+///
+/// Returns `None` if that is the origin and a busy neighbor costs less. The busy neighbor is worth
+/// waiting for: few nodes have the chunk yet, and all others would turn to the origin too.
+///
+/// A neighbor in another zone is chosen only if no neighbor in the local zone has the chunk, or if
+/// a request for the chunk is already late.
 fn cheapest_source(
     object: &ObjectState,
     links: &SwarmNeighbors,

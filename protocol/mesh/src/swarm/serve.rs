@@ -1,4 +1,5 @@
-//! Sends chunks: those of the origin's first pass, requested ones and owed ones.
+//! Chooses the next chunk to upload and its receiver: first-pass chunks of an origin, then
+//! requested chunks, then promised ones.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +77,8 @@ impl Swarm {
         self.charge_upload(now, id, to, len.into());
     }
 
-    /// Counts an upload against the limits. The nodes of this zone that know the object share the link to another zone evenly.
+    /// Counts an upload against the bandwidth limits. All nodes in this zone that know the object
+    /// share the link to another zone evenly.
     fn charge_upload(&mut self, now: Instant, id: ObjectId, to: NodeId, bytes: u64) {
         self.upload_throttle.charge(now, bytes, self.bandwidth.upload);
         let limit = self.bandwidth.between_zones;
@@ -113,13 +115,14 @@ impl Swarm {
         }
     }
 
-    /// Reveals the chunks of each origin whose first pass is over, so that neighbors can request them.
+    /// Reveals the chunks of each origin whose first pass is over, so that neighbors can request
+    /// them.
     fn reveal(&mut self) {
         let mut interests = Vec::new();
         for (&id, object) in &mut self.objects {
             if !object.revealed && object.seeding.as_ref().is_some_and(|it| it.is_done()) {
                 object.revealed = true;
-                // A portion has no manifest.
+                // Only releases are reported here. A portion has no manifest.
                 if id.part == ReleasePart::Content
                     && self.order.contains(&ObjectId { part: ReleasePart::Manifest, ..id })
                 {
@@ -136,15 +139,16 @@ impl Swarm {
     }
 }
 
-/// Returns the parts of slots that the uploads to one receiver may take. The limit is low if there are many
-/// receivers, so that a slow one does not take all slots.
+/// Returns the slot parts that the uploads to one receiver may occupy. The limit is low if there
+/// are many receivers, so that a slow one does not take all slots.
 fn receiver_parts_limit(object: &ObjectState) -> u32 {
     let receivers = object.views.values().filter(|view| !view.have.is_full()).count();
     UPLOADS_MAX / u32::try_from(receivers).unwrap_or(u32::MAX).clamp(1, UPLOADS_MAX) * SLOT_PARTS
 }
 
-/// Returns the next chunk of the first pass and its receiver: among those that lack the chunk, the one that
-/// owes the least. A slow receiver gets only chunks that no other receiver lacks.
+/// Returns the next chunk of the first pass and its receiver: among the nodes that are missing the
+/// chunk, the one with the least debt. A slow receiver gets only chunks that no other receiver is
+/// missing.
 fn next_first_pass_upload(
     now: Instant,
     id: ObjectId,
@@ -163,7 +167,7 @@ fn next_first_pass_upload(
         has_credit && view.failed_pushes < FAILED_PUSHES_MAX && !view.have.is_full()
     };
     let receivers: Vec<_> = views.iter().filter(accepts_pushes).collect();
-    // No receiver lacks these chunks, because they have got them from each other.
+    // No receiver is missing these chunks, because the receivers got them from each other.
     seeding.skip_while(|index| receivers.iter().all(|(_, view)| view.have.contains(index)));
     for rank in rank_receivers(now, receivers, seeding, links) {
         let free = |node: &NodeId| {
@@ -178,7 +182,8 @@ fn next_first_pass_upload(
         let next = if free.is_empty() { None } else { seeding.find(wanted) };
         if let Some(index) = next {
             let len = chunks.get(index as usize).map_or(0, |chunk| chunk.len);
-            // The receiver passes the chunk on to all others. One that owes many chunks would keep them waiting.
+            // The receiver forwards the chunk to all others. A receiver with much debt would keep
+            // them waiting.
             let able = free.iter().filter(|it| wants(it, index) && it.2.has_credit_for(len));
             let least =
                 able.map(|(node, _, link)| (seeding.debt(*node), link.last_upload, *node)).min();
@@ -196,8 +201,11 @@ fn next_first_pass_upload(
     None
 }
 
-/// Sorts the receivers of a first pass into ranks, the best first. The best ones reach as many zones as most do. A chunk that goes to another zone
-/// first has to come back, so the own zone is preferred where more than 4/3 copies would cross one link.
+/// Sorts the receivers of a first pass into three ranks, the best first. Slow receivers come last.
+///
+/// A receiver in the best rank reaches at least as many zones as the median receiver. A chunk that
+/// goes to another zone first has to come back. So receivers in other zones drop to the second rank
+/// if more than 4/3 copies per chunk would otherwise cross one link.
 fn rank_receivers<'a>(
     now: Instant,
     receivers: Vec<(&'a NodeId, &'a NeighborView)>,
@@ -230,10 +238,16 @@ fn rank_receivers<'a>(
     [local, remote, slow]
 }
 
-/// Returns the next chunk that was requested or is owed, and its receiver. Receivers with the fewest uploads
-/// in progress go first, then those for which a whole zone waits, then they take turns. In a `large` mesh, the receiver with the fewest chunks goes
-/// before the turns. Otherwise a receiver with busy neighbors would finish long after the others: in `netsim scale`
-/// with 200 and 300 nodes, the release then took a tenth longer to reach all nodes.
+/// Returns the next requested or promised chunk, and its receiver. Receivers are ordered by:
+///
+/// - fewest uploads in progress
+/// - other zones first, because a whole zone waits for such a receiver
+/// - in a `large` mesh, fewest chunks
+/// - least recently served
+///
+/// Without the third criterion, a receiver with busy neighbors would finish long after the others:
+/// in `netsim scale` with 200 and 300 nodes, a release then takes a tenth longer to reach all
+/// nodes.
 fn next_queued_upload(
     now: Instant,
     id: ObjectId,
@@ -264,8 +278,8 @@ fn next_queued_upload(
     None
 }
 
-/// Returns the next chunk for one receiver: requested chunks first, then owed ones. Drops chunks that the
-/// receiver got from elsewhere.
+/// Returns the next chunk for one receiver: requested chunks first, then owed ones. Drops chunks
+/// that the receiver got from elsewhere.
 fn next_chunk_for(
     view: &mut NeighborView,
     link: &SwarmNeighbor,
@@ -280,7 +294,8 @@ fn next_chunk_for(
     }
     while let Some(&index) = view.owed.front() {
         let needed = !view.have.contains(index) && !in_flight(index);
-        // Later chunks wait too: the receiver misses the oldest promise first.
+        // Later chunks wait too, because the oldest promise is the first to time out at the
+        // receiver.
         if needed
             && (!link.has_credit_for(len_of(index)) || view.failed_pushes >= FAILED_PUSHES_MAX)
         {

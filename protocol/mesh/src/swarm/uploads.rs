@@ -1,4 +1,7 @@
-//! Uploads in progress from this node.
+//! Tracks the uploads in progress from this node, and limits how many run at once.
+//!
+//! Each upload occupies a slot. A slot is divided into parts, so that several small chunks can
+//! share one.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -8,26 +11,28 @@ use super::neighbor::smooth;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
-/// Maximum number of simultaneous uploads: enough that receivers of unequal speed keep the uplink full, few
-/// enough that a chunk soon arrives and can be passed on. In the simulated network of this module's tests (20
-/// receivers, 512 chunks), 8 take 1.14 to 1.17 times the lower bound, 12 take 1.10, 16 take 1.11.
+/// Maximum number of simultaneous uploads: enough that receivers of unequal speed keep the uplink
+/// full, few enough that a chunk soon arrives and can be passed on. In the simulated network of
+/// this module's tests (20 receivers, 512 chunks), 8 take 1.14 to 1.17 times the lower bound, 12
+/// take 1.10, 16 take 1.11.
 pub(super) const UPLOADS_MAX: u32 = 12;
-/// Maximum number of simultaneous uploads before any has ended. Nothing else uses the uplink yet, so a few
-/// fill it and the first chunks arrive sooner. The limit grows by one for every two uploads that end.
+/// Maximum number of simultaneous uploads before any has ended. Nothing else uses the uplink yet,
+/// so a few fill it and the first chunks arrive sooner. The limit grows by one for every two
+/// uploads that end.
 const UPLOADS_INITIAL: u32 = 2;
-/// Maximum number of simultaneous uploads including crawling ones, which do not use the uplink.
+/// Maximum number of simultaneous uploads including stalled ones, which do not use the uplink.
 const UPLOADS_HARD_MAX: u32 = 32;
-/// An upload is crawling once it has taken this many times the typical duration.
+/// An upload counts as stalled once it has taken this many times the typical duration.
 const STALL_FACTOR: u32 = 4;
-/// Minimum duration of a crawling upload.
+/// Minimum duration after which an upload counts as stalled.
 const STALL_DURATION_MIN: Duration = Duration::from_millis(200);
 /// Assumed duration of an upload before any has ended.
 const TYPICAL_DURATION_INITIAL: Duration = Duration::from_millis(500);
 
 /// Parts into which the slot of an upload is divided. The limits above count whole slots.
 pub(super) const SLOT_PARTS: u32 = 16;
-/// Bytes of a small chunk that take one part. Twelve files of 4 KiB at a time would leave a fast link idle, and let each thread on
-/// their way wake for a few of them.
+/// A small chunk occupies one part for each this many bytes. With only twelve files of 4 KiB at a
+/// time, a fast link would be idle, and each thread that handles them would wake up for just a few.
 const PART_BYTES: u32 = 4 * 1024;
 /// Size from which a chunk takes a whole slot. Only the last chunk of a file is smaller.
 const WHOLE_SLOT_BYTES_MIN: u32 = 16 * 1024;
@@ -47,7 +52,8 @@ pub(super) struct Uploads {
     running: BTreeMap<UploadKey, (Instant, u32)>,
     /// Sum of these parts.
     parts: u32,
-    /// Parts by their start. Each event asks for the crawling ones, among hundreds of small files.
+    /// Parts by start time, so that each event can find the stalled uploads quickly among hundreds
+    /// of small files.
     by_start: BTreeMap<Instant, u32>,
     typical_duration: Duration,
     ended: u32,
@@ -94,7 +100,8 @@ impl Uploads {
         self.remove(key).map(|(_, parts)| parts)
     }
 
-    /// Removes an upload that was sent, and records its duration. Returns its parts if it was in progress.
+    /// Removes an upload that was sent, and records its duration. Returns its parts if it was in
+    /// progress.
     pub fn finish(&mut self, now: Instant, key: &UploadKey) -> Option<u32> {
         let (started_at, parts) = self.remove(key)?;
         self.typical_duration = smooth(self.typical_duration, now.since(started_at));
@@ -111,7 +118,6 @@ impl Uploads {
         Some((started_at, parts))
     }
 
-    /// Returns the uploads that satisfy `predicate`.
     pub fn matching(&self, predicate: impl Fn(&UploadKey) -> bool) -> Vec<UploadKey> {
         self.running.keys().filter(|key| predicate(key)).copied().collect()
     }

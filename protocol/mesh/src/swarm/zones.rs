@@ -1,8 +1,10 @@
-//! Spares the links between zones: each chunk enters a zone once.
+//! Minimizes traffic between zones: each chunk enters a zone once.
 //!
-//! The first receiver of a chunk sends it to one node of each other zone, which passes it on there. A node requests chunks from
-//! other zones only when nothing has reached it for a while. Each node waits for another time, so that one of a zone *imports*, and
-//! supplies the others before their time is over (as in Nonnenmacher and Biersack, "Scalable feedback for large groups", 1999).
+//! The first receiver of a chunk sends it to one node in each other zone, which forwards it within
+//! that zone. A node *imports* (requests chunks from other zones) only when nothing has reached it
+//! for a while. Each node waits for a different random time, so that one node per zone imports and
+//! supplies the others before their timers expire (as in Nonnenmacher and Biersack, "Scalable
+//! feedback for large groups", 1999).
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -15,10 +17,12 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
-/// Time in which twice as many nodes of a zone begin to import.
+/// With each step of this length, the number of nodes in a zone that have started to import
+/// doubles.
 const IMPORT_DELAY_STEP: Duration = Duration::from_secs(1);
 
-/// Number of owed chunks from which on a neighbor is too slow to pass chunks on to its zone.
+/// Number of chunks queued for a neighbor at which it counts as too slow to forward chunks to its
+/// zone.
 const BACKLOG_MAX: usize = 4;
 
 /// Whether a node requests the chunks of an object from other zones.
@@ -28,9 +32,10 @@ pub(super) enum ImportState {
     Unneeded,
     /// Nothing has arrived since the last check.
     Idle,
-    /// Other zones have missing chunks. The node waits for its own zone until this time.
+    /// Other zones have missing chunks. Until this time, the node waits for its local zone to
+    /// supply them.
     Waiting(Instant),
-    /// The node requests chunks that its zone lacks.
+    /// The node requests chunks that are missing in its zone.
     Active,
 }
 
@@ -40,7 +45,7 @@ impl ImportState {
         if let Self::Waiting(at) = self { Some(at) } else { None }
     }
 
-    /// Records a new chunk. One that came without a request shows that the usual way into the zone works.
+    /// Records a new chunk. A pushed chunk shows that the usual path into the zone works.
     pub fn record_arrival(&mut self, was_requested: bool) {
         if *self != Self::Active || !was_requested {
             *self = Self::Unneeded;
@@ -53,7 +58,8 @@ impl Swarm {
         self.links.get(&node).is_some_and(|link| link.is_remote_zone)
     }
 
-    /// Returns whether this node may request chunks from other zones. A manifest is too small to be worth the wait.
+    /// Returns whether this node may request chunks from other zones. A manifest is too small to be
+    /// worth the wait.
     pub(super) fn may_import(&self, id: ObjectId) -> bool {
         let is_active = self.objects.get(&id).is_some_and(|it| it.import == ImportState::Active);
         is_active
@@ -81,7 +87,8 @@ impl Swarm {
         remote.into_iter().for_each(|node| self.update_counted(id, node));
     }
 
-    /// Tells an origin in a large mesh how many zones this node can supply. Not every node there has a neighbor in each.
+    /// In a large mesh, reports to an origin how many zones this node can supply. Not every node
+    /// there has a neighbor in each zone.
     pub(super) fn send_reach(&mut self, origin: NodeId) {
         if self.is_large_mesh() {
             let zones =
@@ -91,8 +98,9 @@ impl Swarm {
         }
     }
 
-    /// Draws the time for which this node leaves the import to the others of its zone. It grows with their number, as does the
-    /// time in which a chunk reaches them all. `local`: neighbors in this zone that know the object.
+    /// Returns a random time for which this node leaves the import to other nodes in its zone. The
+    /// time grows with their number, as does the time that a chunk needs to reach them all. `local`
+    /// is the number of neighbors in this zone that know the object.
     fn import_delay(&mut self, local: usize) -> Duration {
         if local == 0 {
             return Duration::ZERO;
@@ -103,8 +111,9 @@ impl Swarm {
             + IMPORT_DELAY_STEP * u32::try_from(self.rng.below(1_000)).unwrap_or(0) / 1_000
     }
 
-    /// Returns the nodes to which this node owes a chunk that arrived without a request. A chunk from the origin is owed to all
-    /// nodes of this zone and to one node in each other zone, which then owes it to its own zone.
+    /// Returns the nodes to which this node must forward a pushed chunk. A chunk from the origin
+    /// goes to all nodes in this zone and to one node in each other zone, which then forwards it
+    /// within that zone.
     pub(super) fn forward_targets(&self, id: ObjectId, index: u32, from: NodeId) -> Vec<NodeId> {
         let Some(object) = self.objects.get(&id) else { return Vec::new() };
         let is_first = object.views.get(&from).is_some_and(|view| view.origin);
@@ -121,13 +130,15 @@ impl Swarm {
             |zone: &Vec<(NodeId, &NeighborView)>| zone.iter().all(|it| !it.1.have.contains(index));
         let local = zones.remove(&self.zone).filter(|zone| is_first || is_missing(zone));
         let remote = zones.values().filter(|zone| is_first && is_missing(zone));
-        // A neighbor that still waits for an earlier chunk is better off if it requests this one from whoever has it first.
+        // A neighbor that still waits for an earlier chunk is better off if it requests this one
+        // from whoever has it first.
         let local = local.into_iter().flatten().filter(|(_, view)| view.owed.is_empty());
         let local = local.map(|(node, _)| node);
         local.chain(remote.filter_map(|zone| zone_gateway(zone, index))).collect()
     }
 
-    /// Promises the chunks that this node got first to a neighbor whose zone has not wanted the object so far.
+    /// Promises the chunks that this node received first to a neighbor that is the first in its
+    /// zone to want the object.
     pub(super) fn supply_new_zone(&mut self, now: Instant, id: ObjectId, node: NodeId) {
         let Some(link) =
             self.links.get(&node).filter(|it| it.is_remote_zone && it.accepts_pushes())
@@ -150,7 +161,8 @@ impl Swarm {
     }
 }
 
-/// Picks the node through which a chunk enters a zone. The nodes take turns, except those that lag behind.
+/// Picks the node through which a chunk enters a zone. The choice is round-robin, except for nodes
+/// that lag behind.
 fn zone_gateway(zone: &[(NodeId, &NeighborView)], index: u32) -> Option<NodeId> {
     let rotation = zone.iter().cycle().skip(index as usize % zone.len().max(1)).take(zone.len());
     rotation.min_by_key(|(_, view)| view.owed.len() / BACKLOG_MAX).map(|(node, _)| *node)

@@ -1,29 +1,28 @@
-//! Text form of secrets that people pass on: a prefix, letters of Base64, and a checksum against typing errors.
+//! Text form of secrets that users copy and paste: a prefix, then Base64 of the content and of a
+//! checksum against typing errors.
 //!
-//! The signature of the root key protects the content against forgery.
+//! The checksum does not protect against forgery. The root key's signature inside the content does.
 
 use data_encoding::BASE64URL_NOPAD;
 
 /// Number of checksum bytes at the end of the text.
 const CHECKSUM_BYTES: usize = 8;
 
-/// Reason why a text cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ArmorError {
     /// The text has another prefix.
     Prefix,
-    /// Letters are wrong or missing, or the text is too long.
+    /// Characters are wrong or missing, or the text is too long.
     Damaged,
 }
 
-/// Returns `bytes` as text.
 pub(super) fn encode(prefix: &str, mut bytes: Vec<u8>) -> String {
     bytes.extend(checksum(&bytes));
     format!("{prefix}{}", BASE64URL_NOPAD.encode(&bytes))
 }
 
-/// Returns the bytes of a text of at most `max` letters after its prefix. Surrounding white space and a byte order mark
-/// are ignored.
+/// Decodes a text with at most `max` characters after its prefix. Surrounding white space and a
+/// byte order mark are ignored.
 pub(super) fn decode(prefix: &str, text: &str, max: usize) -> Result<Vec<u8>, ArmorError> {
     let text = text
         .trim_start_matches('\u{feff}')

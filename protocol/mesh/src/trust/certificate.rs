@@ -9,20 +9,21 @@ use crate::trust::key::Signature;
 use baton_base::id::{GroupName, KeyId, MeshId, NodeId};
 use baton_base::time::UnixTime;
 
-/// Permission that a token gives to its holder.
+/// What a join token allows. The root key signs it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenGrant {
     /// Mesh that the token admits nodes to.
     pub mesh: MeshId,
     /// Public key of the token.
     pub token: KeyId,
-    /// Time after which the token admits nobody. The leader checks it when a node asks to be admitted.
+    /// Time after which the token admits nobody. The leader checks it when a node requests
+    /// admission.
     pub expires: UnixTime,
     /// Maximum number of nodes that the token may admit.
     pub uses: u32,
-    /// Role that those nodes get.
+    /// Role that the admitted nodes get.
     pub role: MemberRole,
-    /// Groups in which those nodes may take part.
+    /// Groups in which the admitted nodes may take part.
     pub rights: ServerRights,
 }
 
@@ -42,7 +43,6 @@ impl ServerRights {
         Self { groups: Scope::All, balancers: Scope::All }
     }
 
-    /// Returns these rights and the other ones together.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         Self {
@@ -102,7 +102,7 @@ pub struct NodeCertificate {
     pub by_root: Signature,
     /// Public key of the node.
     pub node: NodeId,
-    /// Role that the node takes: that of the grant, or a lesser one.
+    /// Role of the node: the grant's role, or a less privileged one.
     pub role: MemberRole,
     /// Signature of the node's key and role by the token.
     pub by_token: Signature,

@@ -9,7 +9,7 @@ use baton_base::codec::{self, DecodeError};
 use baton_base::id::{MeshId, NodeId};
 use baton_base::time::UnixTime;
 
-/// Maximum size of a grant. A grant has some 80 bytes, and the names of groups.
+/// Maximum size of a grant. A grant takes about 80 bytes, plus the names of its groups.
 const GRANT_BYTES_MAX: usize = 4 * 1024;
 
 /// Reason why a certificate is not valid.
@@ -24,7 +24,7 @@ pub enum ChainError {
     /// Grant for another mesh.
     #[error("the grant is for mesh {}, and this is mesh {}", .found.short(), .expected.short())]
     WrongMesh {
-        /// Mesh to join.
+        /// Mesh that the certificate was checked against.
         expected: MeshId,
         /// Mesh that the grant names.
         found: MeshId,
@@ -45,14 +45,12 @@ pub enum ChainError {
     ForgedNode,
 }
 
-/// Checks a complete certificate, and returns the grant that it is based on.
+/// Verifies a complete certificate, and returns the grant that it is based on.
 ///
-/// A valid certificate says that `cert.node` was admitted to `mesh` as `cert.role`. The connection proves whether the
-/// peer *is* `cert.node`, and `Sessions::prove` compares the two. The leader
-/// checks the expiry and the number of uses once, when the node is admitted: see [`TokenGrant::is_expired_at`].
-///
-/// # Errors
-/// See [`ChainError`].
+/// A valid certificate says that `cert.node` was admitted to `mesh` as `cert.role`. It does not say
+/// that the peer *is* `cert.node`: the connection proves the peer's key, and `Sessions::prove`
+/// compares the two. The leader checks the expiry and the number of uses once, when the node is
+/// admitted: see [`TokenGrant::is_expired_at`].
 pub fn verify(mesh: MeshId, cert: &NodeCertificate) -> Result<TokenGrant, ChainError> {
     let grant = verify_grant(mesh, &cert.grant, &cert.by_root)?;
     if !grant.role.may_admit(cert.role) {
@@ -97,10 +95,7 @@ impl NodeCertificate {
 }
 
 impl SignedGrant {
-    /// Checks the signature of the root key, and returns the grant. The expiry is not checked.
-    ///
-    /// # Errors
-    /// See [`ChainError`].
+    /// Verifies the root key's signature, and returns the grant. The expiry is not checked.
     pub fn verify(&self, mesh: MeshId) -> Result<TokenGrant, ChainError> {
         verify_grant(mesh, &self.bytes, &self.by_root)
     }
@@ -118,8 +113,9 @@ pub(super) fn issue_certificate(
     NodeCertificate { grant: grant.to_vec(), by_root: by_root.clone(), node, role, by_token }
 }
 
-/// Returns the statement that a token signs: this node has this role under this grant. The statement includes the
-/// hash of the grant. Otherwise a second grant to the same token could give its terms to nodes of the first.
+/// Returns the statement that a token signs: this node has this role under this grant. The
+/// statement includes the hash of the grant. Otherwise a node admitted under one grant could claim
+/// the terms of a second grant for the same token.
 fn admission_statement(grant: &[u8], node: NodeId, role: MemberRole) -> Vec<u8> {
     let role = match role {
         MemberRole::Member => 0,
@@ -129,15 +125,15 @@ fn admission_statement(grant: &[u8], node: NodeId, role: MemberRole) -> Vec<u8> 
 }
 
 impl TokenGrant {
-    /// Returns whether the grant has expired.
     pub fn is_expired_at(&self, now: UnixTime) -> bool {
         now > self.expires
     }
 }
 
 impl MemberRole {
-    /// Returns whether a grant of this role may admit a node as `role`, which is the same or a lesser one. A token
-    /// for members may also admit a witness, but a token for witnesses admits no member.
+    /// Returns whether a grant of this role may admit a node as `role`, which is the same or a
+    /// lesser one. A token for members may also admit a witness, but a token for witnesses admits
+    /// no member.
     pub fn may_admit(self, role: Self) -> bool {
         self == Self::Member || role == Self::Witness
     }

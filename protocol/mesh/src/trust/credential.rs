@@ -1,8 +1,9 @@
-//! Credentials: the rights that the root key of the mesh gives to other keys.
+//! Credentials: the rights that the mesh's root key gives to other keys.
 //!
-//! A key can sign releases of the services that its credential names, and orders about the groups that it names. For some groups,
-//! it may only deploy these releases, and use its [`Permission`]s. Each credential has a serial number: a newer one
-//! for the same key replaces it, and so can revoke it.
+//! A key can sign releases of the services that its credential names, and operator commands for the
+//! groups that it names. For some groups, a key may be limited to deploying these releases and to
+//! its [`Permission`]s. Each credential has a serial number. A newer credential for the same key
+//! replaces the older one, which is also how a key is revoked.
 
 use core::fmt;
 use core::str::FromStr;
@@ -23,10 +24,10 @@ const CREDENTIAL_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of keys whose credentials the mesh remembers.
 pub const CREDENTIALS_MAX: usize = 1_000;
 
-/// Prefix of every signer's text.
+/// Prefix of a signing key in text form.
 const PREFIX: &str = "btk1.";
 
-/// Maximum length of that text, without its prefix.
+/// Maximum length of a signing key in text form, without its prefix.
 const TEXT_BYTES_MAX: usize = 32 * 1024;
 
 /// Rights of a key in one mesh.
@@ -36,13 +37,14 @@ pub struct Credential {
     pub mesh: MeshId,
     /// Public key that has the rights.
     pub key: KeyId,
-    /// Name of the key, for people.
+    /// Name of the key, for display.
     pub name: KeyName,
     /// Number among the credentials of this key. A higher one replaces those below it.
     pub serial: u64,
-    /// Time after which the key signs no new releases and orders; `None` for a key that never expires.
+    /// Time after which the key may not sign new releases or operator commands; `None` for a key
+    /// that never expires.
     pub expires: Option<UnixTime>,
-    /// Releases and orders that the key may sign.
+    /// Releases and operator commands that the key may sign.
     pub rights: Rights,
 }
 
@@ -85,12 +87,12 @@ impl Rights {
         Self { services: Scope::All, ..Self::for_commands(Scope::All) }
     }
 
-    /// Returns the right to sign releases of these services, and no orders.
+    /// Returns the right to sign releases of these services, but no operator commands.
     pub fn for_releases(services: Scope<ServiceName>) -> Self {
         Self { services, ..Self::none() }
     }
 
-    /// Returns the right to give orders about these groups, and to sign no releases.
+    /// Returns the right to sign operator commands for these groups, but no releases.
     pub fn for_commands(groups: Scope<GroupName>) -> Self {
         Self { groups, ..Self::none() }
     }
@@ -145,7 +147,6 @@ impl<T: Ord> Scope<T> {
         name.map_or_else(|| matches!(self, Self::All), |name| self.contains(name))
     }
 
-    /// Returns the scope with the services or groups of both.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         match (self, other) {
@@ -164,7 +165,8 @@ impl<T: Ord> Scope<T> {
 }
 
 impl Credential {
-    /// Returns whether the key may choose the builder of any group, and release code. It needs no permission for a Dockerfile.
+    /// Returns whether the key may choose the builder of any group, and may release code. Such a
+    /// key needs no extra permission to build a Dockerfile.
     pub fn manages_builders(&self) -> bool {
         self.rights.groups == Scope::All && !self.rights.services.is_empty()
     }
@@ -174,20 +176,19 @@ impl Credential {
         self.rights == Rights::none()
     }
 
-    /// Returns whether the credential has expired.
     pub fn is_expired_at(&self, now: UnixTime) -> bool {
         self.expires.is_some_and(|expires| now > expires)
     }
 
-    /// Returns the next credential of this key, which has these permissions. Only the log gets it: the text of a key keeps the form that
-    /// the clients of all released versions read.
+    /// Returns the next credential for this key, with these permissions. Only the log stores it, so
+    /// that the key's text keeps the format that clients of all released versions can read.
     #[must_use]
     pub fn with_permissions(&self, permissions: BTreeSet<Permission>) -> Self {
         let rights = Rights { permissions, ..self.rights.clone() };
         Self { serial: self.serial.saturating_add(1), rights, ..self.clone() }
     }
 
-    /// Returns the credential that revokes the key of this one.
+    /// Returns a credential that revokes this key.
     #[must_use]
     pub fn revocation(&self) -> Self {
         Self { serial: self.serial.saturating_add(1), rights: Rights::none(), ..self.clone() }
@@ -228,10 +229,7 @@ impl SignedCredential {
         Self { bytes, by_root }
     }
 
-    /// Checks the signature of the root key, and returns the credential. The expiry is not checked.
-    ///
-    /// # Errors
-    /// See [`CredentialError`].
+    /// Verifies the root key's signature, and returns the credential. The expiry is not checked.
     pub fn verify(&self, mesh: MeshId) -> Result<Credential, CredentialError> {
         if self.bytes.len() > CREDENTIAL_BYTES_MAX {
             return Err(CredentialError::TooLarge(self.bytes.len()));
@@ -248,8 +246,8 @@ impl SignedCredential {
 pub struct KnownCredentials(BTreeMap<KeyId, Credential>);
 
 impl KnownCredentials {
-    /// Adds a verified credential, unless a newer one of the same key is known. Returns whether it is the newest one now.
-    /// Beyond [`CREDENTIALS_MAX`] keys, no new key is added.
+    /// Adds a verified credential, unless a newer one of the same key is known. Returns whether it
+    /// is the newest one now. Beyond [`CREDENTIALS_MAX`] keys, no new key is added.
     pub fn add(&mut self, credential: Credential) -> bool {
         let known = self.0.get(&credential.key);
         let has_room = known.is_some() || self.0.len() < CREDENTIALS_MAX;
@@ -261,14 +259,13 @@ impl KnownCredentials {
         known == Some(&credential)
     }
 
-    /// Returns the newest credential of the same key.
+    /// Returns the newer of `credential` and the known credential for the same key.
     pub fn newest<'a>(&'a self, credential: &'a Credential) -> &'a Credential {
         self.get(credential.key)
             .filter(|known| known.serial > credential.serial)
             .unwrap_or(credential)
     }
 
-    /// Returns the credential of a key.
     pub fn get(&self, key: KeyId) -> Option<&Credential> {
         self.0.get(&key)
     }
@@ -287,18 +284,18 @@ pub struct Signer {
     credential: Credential,
 }
 
-/// Reason why a text is no signer.
+/// Reason why a text is not a valid signing key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SignerError {
-    /// Text that is no key with a credential.
+    /// The text does not start with the prefix of a signing key.
     #[error("this is not a signing key: signing keys start with \"{PREFIX}\"")]
     Prefix,
-    /// Text with wrong or missing letters.
+    /// Characters are wrong or missing.
     #[error(
         "the signing key is incomplete or mistyped; copy the whole line that baton key new printed"
     )]
     Damaged,
-    /// Undamaged text with unknown content.
+    /// The checksum is right, but the content cannot be decoded.
     #[error("the signing key cannot be read: {0}")]
     Malformed(#[from] DecodeError),
     /// Credential that is not valid, or belongs to another key.
@@ -306,7 +303,7 @@ pub enum SignerError {
     Forged,
 }
 
-/// Content of a signer's text.
+/// Content of a signing key in text form.
 #[derive(Serialize, Deserialize)]
 struct SignerBody {
     seed: [u8; 32],
@@ -314,7 +311,7 @@ struct SignerBody {
 }
 
 impl Signer {
-    /// Gives rights in the mesh of `root` to a key, until it expires.
+    /// Issues a credential that gives `key` these rights in the mesh of `root`.
     pub fn issue(
         root: &SecretKey,
         key: SecretKey,
@@ -327,22 +324,21 @@ impl Signer {
         Self { key, signed: SignedCredential::issue(root, &credential), credential }
     }
 
-    /// Returns the secret key.
     pub(crate) fn key(&self) -> &SecretKey {
         &self.key
     }
 
-    /// Returns the seed of the secret key, with which the key also proves itself in TLS handshakes.
+    /// Returns the seed of the secret key, which is also used to authenticate in TLS handshakes.
     pub fn seed(&self) -> [u8; 32] {
         self.key.seed()
     }
 
-    /// Signs the order of a person. `bytes` are those of a whole command.
+    /// Signs an operator command. `bytes` is the whole encoded command.
     pub fn sign_operator_command(&self, bytes: &[u8]) -> Signature {
         self.key.sign(SignaturePurpose::OperatorCommand, bytes)
     }
 
-    /// Signs a pass to read the output of a service.
+    /// Signs a pass that allows reading the output of a service.
     pub fn sign_output_pass(&self, bytes: &[u8]) -> Signature {
         self.key.sign(SignaturePurpose::OutputPass, bytes)
     }
@@ -357,12 +353,12 @@ impl Signer {
         &self.signed
     }
 
-    /// Returns the credential.
     pub fn credential(&self) -> &Credential {
         &self.credential
     }
 
-    /// Returns the secret text, from which the signer can be read again. Whoever has it has all rights of the key.
+    /// Returns the secret text, from which the signer can be read again. Whoever has it has all
+    /// rights of the key.
     pub fn to_secret_text(&self) -> String {
         let body = SignerBody { seed: self.key.seed(), credential: self.signed.clone() };
         armor::encode(PREFIX, codec::encode(&body))
@@ -380,7 +376,8 @@ impl FromStr for Signer {
         })?;
         let SignerBody { seed, credential: signed } = codec::decode(&body)?;
         let key = SecretKey::from_seed(seed);
-        // Who made the text chose its mesh. Each server checks that it is its own.
+        // Whoever made the text chose the mesh in it, so this only checks consistency. Each server
+        // verifies the credential against its own mesh.
         let mesh = codec::decode::<Credential>(&signed.bytes)?.mesh;
         let credential = signed.verify(mesh).map_err(|_| SignerError::Forged)?;
         let matches = credential.key == KeyId(key.public());

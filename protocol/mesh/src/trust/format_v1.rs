@@ -1,4 +1,5 @@
-//! Grants and tokens of the first format. A grant is signed, so it stays as it is, and is converted whenever it is read.
+//! Grants and tokens in format 1. A grant is signed and cannot be rewritten, so it is converted
+//! each time it is read.
 
 use serde::Deserialize;
 
@@ -8,7 +9,8 @@ use baton_base::codec;
 use baton_base::id::{KeyId, MeshId, MeshName};
 use baton_base::time::UnixTime;
 
-/// Returns whether these are the bytes of a join token of the first format. It names no voters, so nobody can join with it.
+/// Returns whether `body` is a join token in format 1. Such a token names no voters, so nobody can
+/// join with it.
 pub(crate) fn is_token(body: &[u8]) -> bool {
     codec::decode::<(MeshName, Vec<u8>, Signature, [u8; 32], Vec<String>)>(body).is_ok()
 }

@@ -23,28 +23,30 @@ impl fmt::Debug for Signature {
     }
 }
 
-/// Purpose of a signature. Its prefix is signed too, so that a signature for one purpose is never valid for another.
+/// Purpose of a signature. Its prefix is signed too, so that a signature for one purpose is never
+/// valid for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SignaturePurpose {
-    /// Grant of the root key to a token.
+    /// The root key signs the grant of a join token.
     Grant,
-    /// Admission of a node by a token.
+    /// A token signs the admission of a node.
     Admission,
-    /// Credential of the root key for a signing key.
+    /// The root key signs the credential of a signing key.
     Credential,
-    /// Release of a publisher.
+    /// A publisher signs a release.
     Release,
-    /// Command of a node for the log.
+    /// A node signs a command for the log.
     Command,
-    /// Command of a node, signed by an operator.
+    /// An operator signs a node's command for the log.
     OperatorCommand,
     /// Takeover of a mesh that has lost the majority of its voters.
     Takeover,
     /// Committed entries of the log, signed by the leader.
     Batch,
-    /// Key of some variables of a group, which a server passes on to another one.
+    /// Key for some variables of a group, which one server passes on to another.
     SharedKey,
-    /// Pass of an operator, with which a server may read the output of a group's service on other servers.
+    /// An operator's pass, with which a server may read the output of a group's service on other
+    /// servers.
     OutputPass,
     /// Portion of a release that a publisher is making.
     Portion,
@@ -53,7 +55,8 @@ pub enum SignaturePurpose {
 }
 
 impl SignaturePurpose {
-    /// Returns the prefix of the signed message. Its only zero byte is the last, so none is the start of another.
+    /// Returns the prefix of the signed message. Each prefix ends with its only zero byte, so no
+    /// prefix is the start of another.
     fn prefix(self) -> &'static [u8] {
         match self {
             Self::Grant => b"baton grant v1\0",
@@ -91,7 +94,8 @@ impl SecretKey {
         Self(SigningKey::from_bytes(&seed))
     }
 
-    /// Returns the seed. Use it only for the key's own file, the text of a token and the recovery text.
+    /// Returns the seed. Use it only for the key's own file, the text of a token and the recovery
+    /// text.
     pub fn seed(&self) -> [u8; 32] {
         self.0.to_bytes()
     }
@@ -113,8 +117,8 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-/// Checks that `public` signed `bytes` for this purpose. The check is strict: weak keys, and encodings that only
-/// some libraries accept, are refused, so that all nodes agree.
+/// Verifies that `public` signed `bytes` for this purpose. The check is strict, so that all nodes
+/// agree: it rejects weak keys, and encodings that only some libraries accept.
 ///
 /// # Errors
 /// [`BadSignature`], also if the key or the signature is malformed.
@@ -158,7 +162,8 @@ mod tests {
 
     #[test]
     fn weak_keys_and_malformed_signatures_are_rejected() {
-        // The neutral point as key and as R, with s = 0: a check that is not strict accepts it for any bytes.
+        // The neutral point as key and as R, with s = 0: a check that is not strict accepts it for
+        // any bytes.
         let mut neutral = [0; 32];
         neutral[0] = 1;
         let signature = Signature([neutral, [0; 32]].concat());

@@ -1,14 +1,17 @@
-//! Authorization: keys, join tokens, certificates and signatures.
+//! Authentication and authorization: keys, join tokens, certificates and signatures.
 //!
-//! The chain is root → token → node. The root key of the mesh signs the grant of a token. The token signs the key
-//! that a node made for itself, and the node's connection proves that key. Publishers sign
-//! releases, and operators sign orders, with keys to which the root key has given a credential.
+//! The chain of trust is root → token → node. The mesh's root key signs a grant, which states what
+//! a join token allows. The token signs the key that a node generated for itself, and the node's
+//! connection proves that it holds that key. Publishers sign releases and operators sign commands,
+//! both with keys for which the root key has issued a credential.
 //!
-//! * [`key`]: secret keys, and signatures that are bound to a purpose
-//! * [`certificate`], [`chain`]: proof of a node's membership, and its verification
-//! * [`token`]: text that admits a server to the mesh
-//! * [`credential`]: rights of signing keys
-//! * [`recovery`]: root key as text on paper; [`takeover`]: return of a mesh that has lost the majority of its voters
+//! - [`key`]: secret keys, and signatures that are bound to a purpose
+//! - [`certificate`], [`chain`]: proof of a node's membership, and its verification
+//! - [`token`]: text that admits a server to the mesh
+//! - [`credential`]: rights of signing keys
+//! - [`sealing`]: encryption of secrets to a key
+//! - [`recovery`]: the root key as text on paper
+//! - [`takeover`]: recovery of a mesh that has lost the majority of its voters
 
 mod armor;
 pub mod certificate;

@@ -1,4 +1,4 @@
-//! Recovery text: the root key in a form that a person can write down and type in again.
+//! Recovery text: the root key in a form that an admin can write down and type in again.
 //!
 //! The text has 56 base32 letters in 14 groups of four: 32 bytes of seed and 3 bytes of checksum.
 
@@ -6,7 +6,6 @@ use data_encoding::BASE32;
 
 use crate::trust::key::SecretKey;
 
-/// Number of letters in a group.
 const GROUP_LETTERS: usize = 4;
 /// Number of letters in the whole text: (32 + 3) · 8 / 5.
 const LETTERS: usize = 56;
@@ -22,7 +21,6 @@ pub enum RecoveryError {
         "'{letter}' in group {group} is a typing error: a recovery key has only the letters A to Z and the digits 2 to 7"
     )]
     Letter {
-        /// Wrong character.
         letter: char,
         /// Number of its group, from 1.
         group: usize,
@@ -46,11 +44,8 @@ pub fn to_text(key: &SecretKey) -> String {
     text
 }
 
-/// Returns the key of a recovery text. Case, spaces and dashes do not matter. The text has neither 0 nor 8, so a 0
-/// is read as O and an 8 as B.
-///
-/// # Errors
-/// See [`RecoveryError`].
+/// Parses a recovery text. Case, spaces and dashes do not matter. The alphabet has neither 0 nor 8,
+/// so a 0 is read as O and an 8 as B.
 pub fn from_text(text: &str) -> Result<SecretKey, RecoveryError> {
     let letters: Vec<char> =
         text.chars().filter(|c| !c.is_whitespace() && *c != '-').map(normalize_letter).collect();
@@ -80,7 +75,8 @@ fn normalize_letter(letter: char) -> char {
 
 fn checksum(seed: &[u8; 32]) -> [u8; 3] {
     let mut sum = [0; 3];
-    // The checksum has its own hash context, so that this hash of a secret is of no use anywhere else.
+    // The checksum has its own hash context, so that this hash of a secret is of no use anywhere
+    // else.
     let mut hasher = blake3::Hasher::new_derive_key("baton v1 recovery text checksum");
     hasher.update(seed).finalize_xof().fill(&mut sum);
     sum

@@ -1,6 +1,7 @@
 //! Encryption to an Ed25519 key, by HPKE (RFC 9180) with X25519, HKDF-SHA256 and ChaCha20-Poly1305.
 //!
-//! The key is converted to X25519, as `age` does with ssh keys. So every node and every recovery key can receive secrets.
+//! The key is converted to X25519, as `age` does with ssh keys. So every node and every recovery
+//! key can receive secrets.
 
 use ed25519_dalek::{SigningKey, VerifyingKey};
 use hpke::aead::ChaCha20Poly1305;
@@ -13,18 +14,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::trust::key::SecretKey;
 
-/// Bytes that sealing adds to a text: a public key and a tag.
+/// Bytes that sealing adds to a plaintext: an ephemeral public key and an authentication tag.
 pub const OVERHEAD_BYTES: usize = 32 + 16;
 
-/// Bytes that only the holder of one key can read.
+/// Ciphertext that only the holder of one key can decrypt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedBox(#[serde(with = "serde_bytes")] pub Vec<u8>);
 
 impl SealedBox {
-    /// Seals `text` to the key `public`, for one `context`. Returns `None` if that is no valid key.
+    /// Encrypts `text` to the key `public`, for one `context`. Returns `None` if `public` is not a
+    /// valid key.
     ///
-    /// The protocol has no randomness that is fit for secrets. So the ephemeral key derives from the secret `entropy` and
-    /// from all other inputs.
+    /// The protocol crates have no cryptographic random generator. So the ephemeral key is derived
+    /// from the secret `entropy` and from all other inputs.
     pub fn new(
         public: &[u8; 32],
         context: &[u8],
@@ -44,7 +46,8 @@ impl SealedBox {
         Some(Self([key.to_bytes().as_slice(), &text].concat()))
     }
 
-    /// Returns the text; `None` if it was sealed to another key or for another context, or was changed.
+    /// Returns the plaintext, or `None` if the box was sealed to another key or for another
+    /// context, or was modified.
     pub fn open(&self, key: &SecretKey, context: &[u8]) -> Option<Vec<u8>> {
         let secret = SigningKey::from_bytes(&key.seed()).to_scalar_bytes();
         let secret = <X25519HkdfSha256 as Kem>::PrivateKey::from_bytes(&secret).ok()?;

@@ -1,10 +1,11 @@
-//! Memory for valid signatures that were checked lately. Most are checked several times: the leader sees each command before
-//! and after it is in the log, and every order brings the credential of its operator.
+//! Cache of recently verified signatures.
+//!
+//! Most signatures are verified several times: the leader sees each command before and after it is
+//! in the log, and every operator command carries its operator's credential.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-/// Maximum number of valid signatures that are remembered.
 const CACHE_ENTRIES_MAX: usize = 4_096;
 
 /// Hash of a key, a signature and the signed message.
@@ -24,17 +25,17 @@ thread_local! {
 impl CacheKey {
     pub(super) fn new(public: &[u8; 32], signature: &[u8], message: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new();
-        // With the length, no part of the message counts as a part of the signature.
+        // The length separates the signature from the message, so that no bytes can move from one
+        // to the other.
         hasher.update(public).update(&(signature.len() as u64).to_le_bytes());
         Self(*hasher.update(signature).update(message).finalize().as_bytes())
     }
 
-    /// Returns whether the same signature was found valid lately.
+    /// Returns whether the same signature was recently verified as valid.
     pub(super) fn is_cached(&self) -> bool {
         PASSED.with_borrow(|cache| cache.new.contains(self) || cache.old.contains(self))
     }
 
-    /// Remembers that the signature is valid.
     pub(super) fn mark_valid(self) {
         PASSED.with_borrow_mut(|cache| {
             if cache.new.len() >= CACHE_ENTRIES_MAX / 2 {

@@ -1,4 +1,5 @@
-//! Takeovers: after the majority of the voters was lost, the root key lets one server go on as the only voter.
+//! Takeovers: after the majority of the voters was lost, the root key authorizes one server to
+//! continue as the only voter.
 
 use std::collections::BTreeSet;
 
@@ -9,23 +10,26 @@ use crate::trust::key::{self, BadSignature, SecretKey, SignaturePurpose};
 use baton_base::codec::{self, DecodeError};
 use baton_base::id::{LogIndex, MeshId, NodeId};
 
-/// Number of log entries that a takeover skips at least. Servers may know entries that the new voter never saw. All entries
-/// after the takeover have higher numbers than those, so that every server takes the state of the new voter.
+/// Minimum number of log indexes that a takeover skips. Servers may know entries that the new voter
+/// never saw. All entries after the takeover have higher indexes than those, so every server adopts
+/// the state of the new voter.
 pub const ENTRIES_SKIPPED: u64 = 1_000_000;
 
-/// Maximum size of a takeover: enough for a mesh of the maximum size whose servers are all lost but one.
+/// Maximum size of a takeover: enough for a mesh of the maximum size that has lost all servers but
+/// one.
 const TAKEOVER_BYTES_MAX: usize = 512 * 1024;
 
-/// Statement that a server goes on as the only voter of its mesh.
+/// Statement that a server continues as the only voter of its mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Takeover {
     /// Mesh that has lost the majority of its voters.
     pub mesh: MeshId,
-    /// Server that goes on.
+    /// Server that continues as the only voter.
     pub voter: NodeId,
-    /// Log index at which the voter goes on. All servers with an older state believe only this voter.
+    /// Log index at which the voter continues. All servers with an older state trust only this
+    /// voter.
     pub at: LogIndex,
-    /// Servers that a person has stated to be off. They are removed from the mesh.
+    /// Servers that an admin has declared to be off. They are removed from the mesh.
     pub lost: BTreeSet<NodeId>,
 }
 
@@ -66,10 +70,7 @@ impl SignedTakeover {
         Self { bytes, by_root }
     }
 
-    /// Checks the signature of the root key, and returns the takeover.
-    ///
-    /// # Errors
-    /// See [`TakeoverError`].
+    /// Verifies the root key's signature, and returns the takeover.
     pub fn verify(&self, mesh: MeshId) -> Result<Takeover, TakeoverError> {
         if self.bytes.len() > TAKEOVER_BYTES_MAX {
             return Err(TakeoverError::TooLarge(self.bytes.len()));

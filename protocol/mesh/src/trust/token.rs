@@ -21,9 +21,10 @@ use baton_base::time::UnixTime;
 const PREFIX: &str = "btn1.";
 /// Maximum length of the text in bytes, enough for all addresses at their longest.
 const TEXT_BYTES_MAX: usize = 8 * 1024;
-/// Maximum number of addresses in a token. A joining node needs one that answers; the others are spares.
+/// Maximum number of addresses in a token. A joining node needs one that responds; the others are
+/// spares.
 pub const TOKEN_ADDRESSES_MAX: usize = 16;
-/// Maximum number of voters in a token: the most that a mesh has, and as many that are replacing them.
+/// Maximum number of voters in a token: the most that a mesh has, plus as many replacements.
 pub const TOKEN_VOTERS_MAX: usize = 10;
 /// Maximum length of an address in bytes: the longest DNS name, a colon and a port.
 pub const TOKEN_ADDRESS_BYTES_MAX: usize = 260;
@@ -31,16 +32,16 @@ pub const TOKEN_ADDRESS_BYTES_MAX: usize = 260;
 /// Reason why a token cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Text that is no token.
+    /// The text does not start with the prefix of a join token.
     #[error("this is not a join token: join tokens start with \"{PREFIX}\"")]
     Prefix,
-    /// Text with wrong or missing letters.
+    /// Characters are wrong or missing.
     #[error("the token is incomplete or mistyped")]
     Checksum,
-    /// Undamaged text with unknown content.
+    /// The checksum is right, but the content cannot be decoded.
     #[error("the token cannot be read: {0}")]
     Malformed(#[from] DecodeError),
-    /// Token of the first format.
+    /// Token in format 1.
     #[error("the token is from before baton migrate; make a new one with baton token")]
     FormatV1,
     /// Grant that the root key of the mesh did not sign.
@@ -54,7 +55,7 @@ pub enum TokenError {
         "a token holds at most {TOKEN_ADDRESSES_MAX} addresses of {TOKEN_ADDRESS_BYTES_MAX} bytes"
     )]
     Addresses,
-    /// No voters, so that the joining node could believe nobody, or too many.
+    /// Too many voters, or none, so that the joining node could trust nobody.
     #[error("a token names 1 to {TOKEN_VOTERS_MAX} voters, but this one names {0}")]
     Voters(usize),
     /// Role that the token may not give.
@@ -72,7 +73,7 @@ pub enum TokenError {
 pub struct JoinToken {
     /// Mesh that the token admits nodes to.
     pub mesh: MeshId,
-    /// Name of the mesh, for people.
+    /// Name of the mesh, for display.
     pub mesh_name: MeshName,
     /// Encoded [`TokenGrant`].
     pub grant: Vec<u8>,
@@ -86,8 +87,8 @@ pub struct JoinToken {
 
 /// Addresses and voters of a mesh, as they were when the token was made.
 ///
-/// Anybody who has ever had a token can show a valid certificate. So a joining node accepts the state of the mesh
-/// only from the voters that its token names.
+/// Anybody who has ever had a token can show a valid certificate. So a joining node accepts the
+/// state of the mesh only from the voters that its token names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshContacts {
     /// Addresses of the voters, as `host:port`.
@@ -106,12 +107,14 @@ pub struct KnownVoters {
 }
 
 impl KnownVoters {
-    /// Returns whether these voters are newer than the state of a node that has applied the log up to `applied`.
+    /// Returns whether these voters are newer than the state of a node that has applied the log up
+    /// to `applied`.
     pub fn are_newer_than(&self, applied: LogIndex) -> bool {
         applied < self.as_of
     }
 
-    /// Returns whether a node that has applied the log up to `applied` must believe `node` as a voter.
+    /// Returns whether a node that has applied the log up to `applied` must trust `node` as a
+    /// voter.
     pub fn vouch_for(&self, node: NodeId, applied: LogIndex) -> bool {
         self.are_newer_than(applied) && self.nodes.contains(&node)
     }
@@ -124,13 +127,13 @@ pub struct TokenTerms {
     pub expires: UnixTime,
     /// Maximum number of nodes that the token may admit.
     pub uses: u32,
-    /// Role that those nodes get.
+    /// Role that the admitted nodes get.
     pub role: MemberRole,
-    /// Groups in which those nodes may take part.
+    /// Groups in which the admitted nodes may take part.
     pub rights: ServerRights,
 }
 
-/// Content of the text. The grant names the mesh.
+/// Content of a token in text form. The mesh id is inside the grant.
 #[derive(Serialize, Deserialize)]
 struct TokenBody {
     mesh_name: MeshName,
@@ -141,8 +144,8 @@ struct TokenBody {
 }
 
 impl JoinToken {
-    /// Creates a token. `token_secret` is 32 new random bytes. Addresses that are too long are dropped, and so are
-    /// voters and addresses beyond the limits of a token.
+    /// Creates a token. `token_secret` is 32 new random bytes. Addresses that are too long are
+    /// dropped, and so are voters and addresses beyond the limits of a token.
     pub fn issue(
         root: &SecretKey,
         mesh_name: MeshName,
@@ -186,7 +189,7 @@ impl JoinToken {
         Ok(grant)
     }
 
-    /// Returns the grant for the mesh, which lists the token from then on.
+    /// Returns the signed grant, with which the mesh registers the token.
     pub fn signed_grant(&self) -> SignedGrant {
         SignedGrant { bytes: self.grant.clone(), by_root: self.by_root.clone() }
     }
@@ -209,11 +212,12 @@ impl JoinToken {
     }
 }
 
-/// Creates the certificate of a mesh's first node, which no token admits.
+/// Creates the certificate of a mesh's first node (the founder), which no join token admits.
 ///
-/// `token_secret` is 32 new random bytes, which must be forgotten afterwards. If they leak, they still admit
-/// nobody, because the grant has expired from the start. The founder is not affected: the leader checks the expiry
-/// only when a node asks to be admitted, and a certificate itself never expires.
+/// `token_secret` is 32 new random bytes, which must be discarded afterwards. If they leak, they
+/// still admit nobody, because the grant is expired from the start. The founder is not affected:
+/// the leader checks the expiry only when a node requests admission, and a certificate itself never
+/// expires.
 pub fn founder_certificate(
     root: &SecretKey,
     token_secret: [u8; 32],

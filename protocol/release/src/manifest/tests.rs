@@ -1,3 +1,5 @@
+//! Tests of the validation and the encoding of manifests.
+
 use core::time::Duration;
 
 use super::*;

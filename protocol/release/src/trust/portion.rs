@@ -1,4 +1,5 @@
-//! Trust in [portions](crate::portion), by the same chain as in releases.
+//! Signing and verification of [portions](crate::portion), with the same chain of trust as for
+//! releases.
 
 use crate::portion::{CHUNKS_MAX, Portion, SignedPortion};
 use crate::trust::release;
@@ -10,7 +11,8 @@ use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::{KnownCredentials, Signer};
 use baton_mesh::trust::key::{self, SignaturePurpose};
 
-/// Returns a portion that is within the limits, if its key may release the service at this time.
+/// Returns the decoded portion if it is within the limits, and if its signer may publish releases
+/// of the service at `now`.
 pub fn verify(
     signed: &SignedPortion,
     mesh: MeshId,
@@ -31,7 +33,6 @@ pub fn verify(
     (is_within_limits && !publisher.is_expired_at(now)).then_some(portion)
 }
 
-/// Returns the signed form of a portion.
 pub fn sign(signer: &Signer, portion: &Portion) -> SignedPortion {
     let bytes = codec::encode(portion);
     SignedPortion { signature: signer.signature(SignaturePurpose::Portion, &bytes), bytes }

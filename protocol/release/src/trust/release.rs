@@ -1,8 +1,9 @@
-//! Trust in releases, by the chain root → publisher → release.
+//! Verification of releases, by the chain root key → publisher → release.
 //!
-//! Each signature of a release carries the publisher's credential, which the root key of the mesh has signed. A
-//! node checks the whole chain against the id of its mesh before it fetches or starts a release. So neither the
-//! replicated state nor a server that lies about it can make a node run anything else.
+//! Each signature of a release carries the publisher's credential, which the root key of the mesh
+//! has signed. A node checks the whole chain against the id of its mesh before it fetches or starts
+//! a release. So neither the replicated state nor a server that lies about it can make a node run
+//! anything else.
 
 use crate::header::Header;
 use crate::header::ReadHeader as _;
@@ -15,31 +16,28 @@ use baton_mesh::signed_header::{ReleaseSignature, SignedHeader};
 use baton_mesh::trust::credential::{Credential, KnownCredentials, Scope};
 use baton_mesh::trust::key::{self, SignaturePurpose};
 
-/// Maximum number of signatures of one release. A peer chooses how many it sends, and each costs two verifications.
+/// Maximum number of signatures of one release. A peer chooses how many it sends, and each costs
+/// two verifications.
 pub const SIGNATURES_MAX: usize = 32;
 
-/// Maximum size of a header, as no larger one fits into the log. Each signature covers the whole header.
+/// Maximum size of a header, as no larger one fits into the log. Each signature covers the whole
+/// header.
 const HEADER_BYTES_MAX: usize = COMMAND_BYTES_MAX;
 
 /// Release that a publisher of the mesh has signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrustedRelease {
-    /// Header of the release.
     pub header: Header,
-    /// Credential of the publisher.
     pub publisher: Credential,
 }
 
 /// Reason why a release is not trusted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReleaseError {
-    /// Bytes that cannot be decoded as a header.
     #[error("the release's header cannot be read: {0}")]
     Malformed(#[from] DecodeError),
-    /// Header over the size limit.
     #[error("the release's header has {0} bytes; at most {HEADER_BYTES_MAX} are read")]
     TooLarge(usize),
-    /// More signatures than the limit.
     #[error("the release has {0} signatures; at most {SIGNATURES_MAX} are read")]
     TooManySignatures(usize),
     /// Release that no publisher of this mesh has signed.
@@ -58,21 +56,19 @@ pub enum ReleaseError {
         key: KeyName,
         /// Services whose releases the key may sign.
         services: Scope<ServiceName>,
-        /// Service of the release.
         service: ServiceName,
     },
-    /// Release signed by a key that was revoked.
     #[error(
         "the key {0}, which signed the release, was revoked; sign the files with another key, as a new version"
     )]
     Revoked(KeyName),
-    /// Release signed by a key that has expired.
     #[error(
         "the key {0}, which signed the release, has expired; make a new one on the server that founded the mesh: baton \
          credential new"
     )]
     Expired(KeyName),
-    /// Release with a sequence number that no correct clock gives. All later releases would need a higher one.
+    /// Release with a sequence number that no correct clock gives. All later releases would need a
+    /// higher one.
     #[error(
         "the clock was more than a day ahead when the release was signed; correct it, and sign the release again"
     )]
@@ -80,11 +76,8 @@ pub enum ReleaseError {
 }
 
 impl TrustedRelease {
-    /// Checks the expiry of the publisher's key, and the clock with which the release was signed. What is registered stays
-    /// valid after this time.
-    ///
-    /// # Errors
-    /// The key has expired, or the release comes from the future.
+    /// Checks that the publisher's key has not expired, and that the release does not come from the
+    /// future. A release that is already registered stays valid after the key expires.
     pub fn check_time(&self, now: UnixTime) -> Result<(), ReleaseError> {
         if self.publisher.is_expired_at(now) {
             return Err(ReleaseError::Expired(self.publisher.name.clone()));
@@ -96,13 +89,11 @@ impl TrustedRelease {
     }
 }
 
-/// Checks that a publisher signed the header whose credential allows that. `known` may have a newer credential, which has
-/// revoked the publisher. Other signatures beside a valid one do no harm.
+/// Checks that a publisher whose credential covers the service has signed the header. `known` may
+/// hold a newer credential that revokes the publisher. One valid signature is enough, and invalid
+/// ones are ignored.
 ///
 /// Sequence and expiry are checked when a rollout is created in the log.
-///
-/// # Errors
-/// See [`ReleaseError`].
 pub fn verify(
     signed: &SignedHeader,
     mesh: MeshId,

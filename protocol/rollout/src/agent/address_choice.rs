@@ -1,4 +1,4 @@
-//! Choice among the addresses of a server, by the node that sends users or questions to it.
+//! Chooses which of a server's announced addresses this node sends traffic or requests to.
 
 use core::net::IpAddr;
 
@@ -9,16 +9,17 @@ pub struct AddressProbe {
     pub ip: IpAddr,
     /// Whether a port of the service accepts a connection.
     pub has_service: bool,
-    /// Whether the port of the agent does.
+    /// Whether the agent's port accepts a connection.
     pub has_agent: bool,
 }
 
-/// Claim of the address that is in use.
+/// How strongly the address in use is preferred over the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressPreference {
     /// The address stays unless more ports answer at another one.
     KeepCurrent,
-    /// The address also gives way to a preferred one at which the service answers, so that all balancers come to the same.
+    /// The address is also replaced by a preferred one at which the service responds, so that all
+    /// balancers choose the same address.
     Converge,
 }
 
@@ -30,8 +31,9 @@ pub fn is_private(ip: IpAddr) -> bool {
     }
 }
 
-/// Returns the place of the address to use. `probes` has one for each announced address: `None` if the server does not answer there.
-/// Without a better one, that is the `current` one, or else the first.
+/// Returns the index of the address to use. `probes` has an entry for each announced address, which
+/// is `None` if the server does not respond there. If no address is better, the result is
+/// `current`, or else 0.
 pub fn choose(
     probes: &[Option<AddressProbe>],
     current: Option<usize>,
@@ -61,7 +63,8 @@ pub fn choose(
 mod tests {
     use super::*;
 
-    /// Chooses between a public and a private address. Each has the letters of what answers there: key, agent, service.
+    /// Chooses between a public and a private address. Each has the letters of what answers there:
+    /// key, agent, service.
     fn chosen(open: [&str; 2], current: Option<usize>, preference: AddressPreference) -> usize {
         let probe = |(ip, open): (&str, &str)| {
             let (has_service, has_agent) = (open.contains('s'), open.contains('a'));

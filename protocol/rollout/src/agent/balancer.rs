@@ -1,4 +1,8 @@
-//! State of the load balancers in front of a group: readings of single nodes, and the leader's summary.
+//! State of the load balancers in front of a group.
+//!
+//! The node on each balancer's machine reads its state and reports it ([`BalancerReading`]). The
+//! leader combines the readings into the [`InstanceTraffic`] that an instance gets. The agent-check
+//! is the connection over which a balancer asks a node for its state and weight.
 
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
@@ -13,27 +17,22 @@ use baton_base::codec::{Field, Variant};
 use baton_base::id::Round;
 use baton_base::mutant::{self, Mutant};
 
-/// Beginning of [`Weighting::Ignored::algorithm`] if the balancer is nginx.
+/// Prefix of [`Weighting::Ignored::algorithm`] if the balancer is nginx.
 pub const NGINX_ALGORITHM_PREFIX: &str = "nginx ";
 
-/// Status of one balancer for one group, as read by the node beside it.
+/// Status of one balancer for one group, as read by the node on its machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BalancerStatus {
     /// State of each server, by its name. The balancer sends nothing to other instances.
     Seen(BTreeMap<ServerName, BackendServer>),
     /// The balancer cannot be read.
-    Unreadable {
-        /// Cause.
-        reason: String,
-    },
+    Unreadable { reason: String },
 }
 
-/// Balancer status, as reported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancerReading {
-    /// Last round in which the node had been asked before the reading started.
+    /// Last report round that the node had seen before the reading started.
     pub round: Round,
-    /// Status that was read.
     pub status: BalancerStatus,
 }
 
@@ -42,9 +41,11 @@ pub struct BalancerReading {
 pub struct BackendServer {
     /// Whether the balancer sends new requests.
     pub sends: bool,
-    /// Whether the balancer sends the requests of clients that a cookie binds to the server. A weight of 0 does not end that.
+    /// Whether the balancer still sends requests from clients that a cookie pins to the server. A
+    /// weight of 0 does not stop those.
     pub sticky: bool,
-    /// Whether the balancer's own last health check has failed, whatever the node tells it.
+    /// Whether the balancer's last health check failed, regardless of the state that the node
+    /// reports to it.
     pub fails_check: bool,
     /// Weight with which the balancer sends.
     pub weighting: Weighting,
@@ -54,31 +55,33 @@ pub struct BackendServer {
     pub state: String,
     /// Connection from the balancer to the node's agent-check.
     pub agent: AgentCheckState,
-    /// Requests since the balancer has loaded its configuration; `None` if it forwards only TCP, and sees no answers.
+    /// Requests since the balancer loaded its configuration; `None` if it only forwards TCP and
+    /// sees no responses.
     #[serde(with = "Field::<4>")]
     pub requests: Option<RequestCount>,
-    /// Whether the balancer's own health check reads an answer of the service, instead of only connecting.
+    /// Whether the balancer's health check reads an HTTP response, instead of only connecting.
     #[serde(with = "Field::<4>")]
     pub has_http_check: bool,
     /// Requests that the balancer is still receiving, and that it can pass on to no other server.
     #[serde(with = "Field::<4>")]
     pub waiting: u32,
-    /// Address to which the balancer sends, if it tells that.
+    /// Address to which the balancer sends, if the balancer reports it.
     #[serde(with = "Field::<5>")]
     pub address: Option<SocketAddr>,
-    /// Paths that have failed most often, as version 0.5 reports them. `routes` has taken their place.
+    /// Paths that failed most often. Only version 0.5 reports them; later versions use `routes`.
     #[serde(with = "Field::<5>")]
     pub failing_paths: Vec<(String, u32)>,
-    /// Requests that have ended since the reading before; `None` if the balancer tells no paths.
+    /// Requests that finished since the previous reading; `None` if the balancer reports no paths.
     #[serde(with = "Field::<6>")]
     pub routes: Option<Vec<RouteCount>>,
-    /// Requests that have waited for seconds without any answer, if that is known.
+    /// Requests that have waited for seconds without a response; `None` if unknown.
     #[serde(with = "Field::<6>")]
     pub stalled: Option<u32>,
 }
 
 impl BackendServer {
-    /// Returns the words that name the address after the server's name, as " at 10.0.0.2"; none if it is unknown.
+    /// Returns text to append to the server's name, such as " at 10.0.0.2". It is empty if the
+    /// address is unknown.
     pub fn address_suffix(&self) -> String {
         self.address.map(|it| format!(" at {}", it.ip())).unwrap_or_default()
     }
@@ -104,7 +107,7 @@ impl BackendServer {
     }
 }
 
-/// Effect of the weight that a node tells its balancer.
+/// How a balancer applies the weight that a node reports to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Weighting {
     /// The server gets requests in proportion to this weight.
@@ -116,12 +119,13 @@ pub enum Weighting {
     },
     /// The balancer does not choose servers in proportion to their weights.
     Ignored {
-        /// Name of its algorithm; empty if the balancer does not tell it.
+        /// Name of the balancing algorithm; empty if the balancer does not report it.
         algorithm: String,
     },
 }
 
-/// Connection from a balancer to a node's agent-check. Without it, the balancer still sends during a drain.
+/// Connection from a balancer to a node's agent-check. Without it, the balancer still sends during
+/// a drain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AgentCheckState {
     /// The connection works, or no problem is known.
@@ -161,15 +165,14 @@ pub enum InstanceTraffic {
 pub struct TrafficUpdate {
     /// Traffic from the balancers to each slot.
     pub traffic: [InstanceTraffic; 2],
-    /// Oldest round among the readings. The holder accepts only a later round than the last one in which it had been
-    /// asked when it instructed its balancer.
+    /// Oldest round among the readings. The permit holder accepts the update only if this round is
+    /// later than the last one it had seen when it instructed its balancers.
     pub round: Round,
     /// Worst agent-check connection of the balancers that send.
     pub agent: AgentCheckState,
 }
 
 impl TrafficUpdate {
-    /// Returns the traffic to one slot.
     pub fn for_slot(self, slot: Slot) -> InstanceTraffic {
         slot.pick(self.traffic)
     }
@@ -219,7 +222,6 @@ impl ServerCounters {
         self.agent
     }
 
-    /// Returns the summary.
     pub fn traffic(self) -> InstanceTraffic {
         match (self.sending, self.not_sending + self.unknown, self.unknown) {
             (0, _, _) if self.sticky && !mutant::active(Mutant::CookiesIgnored) => {

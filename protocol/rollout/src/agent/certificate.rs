@@ -1,4 +1,5 @@
-//! Certificate of one domain on a balancer: when the authority is asked, and when a person is needed.
+//! TLS certificate of one domain on a balancer: when to request it from the certificate authority,
+//! and when an admin must step in.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,28 +9,29 @@ use baton_base::time::UnixTime;
 const HOUR: u64 = 3_600;
 const DAY: u64 = 24 * HOUR;
 
-/// Attempts for one domain within an hour. Let's Encrypt allows five failures, and certbot's own timer may need one.
+/// Attempts for one domain within an hour. Let's Encrypt allows five failures, and certbot's own
+/// timer may need one.
 pub const ATTEMPTS_PER_HOUR_MAX: usize = 4;
 
-/// Seconds after the first failure. Each further one makes the pause four times as long, up to the longest.
+/// Delay after the first failure. Each further failure quadruples it, up to `RETRY_SECS_MAX`.
 const FIRST_RETRY_SECS: u64 = 60;
 const RETRY_SECS_MAX: u64 = 6 * HOUR;
 
-/// Days before the end from which even a certificate that lasts for years is overdue.
+/// A renewal is never overdue earlier than this many days before expiry, even for a certificate
+/// that lasts for years.
 pub const OVERDUE_DAYS_MAX: u64 = 21;
 
 /// Time in which a certificate is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// Beginning.
     pub from: UnixTime,
-    /// End.
     pub until: UnixTime,
 }
 
 impl Validity {
-    /// Returns how urgent a renewal is; `None` while there is time. certbot renews with a third of the time left, or with 30 days.
-    /// So at a quarter, it has failed for a while.
+    /// Returns how urgent a renewal is; `None` while there is time. certbot renews when a third of
+    /// the lifetime or 30 days are left. So if only a quarter is left, certbot has been failing for
+    /// a while.
     pub fn urgency(self, now: UnixTime) -> Option<Urgency> {
         let overdue = (self.until.0.saturating_sub(self.from.0) / 4).min(OVERDUE_DAYS_MAX * DAY);
         match self.until.0.saturating_sub(now.0) {
@@ -40,30 +42,33 @@ impl Validity {
     }
 }
 
-/// Place to which a domain leads, as the balancer sees it. Of several addresses, the greatest value counts.
+/// Where a domain points, as seen from the balancer. If the domain has several addresses, the
+/// greatest variant counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DomainTarget {
     /// The domain has no address.
     Nowhere,
-    /// The address takes no connection from here. The authority may get through, as behind NAT.
+    /// The address accepts no connection from here. The authority may still get through, for
+    /// example behind NAT.
     Unreachable,
-    /// The address gives out this balancer's answers to challenges.
+    /// The address serves this balancer's challenge responses.
     Here,
     /// Another server answers there, and the authority may choose it.
     Elsewhere,
 }
 
-/// Attempts to get a certificate. Each is stored before it begins, so that no restart escapes the authority's limits.
+/// Attempts to get a certificate. Each is stored before it begins, so that no restart escapes the
+/// authority's limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateAttempts {
-    /// Times of the last ones, the oldest first.
+    /// Times of the latest attempts, oldest first.
     recent: Vec<UnixTime>,
-    /// Number of those since anything has changed.
+    /// Number of attempts since the backoff was last reset.
     streak: u32,
 }
 
 impl CertificateAttempts {
-    /// Returns whether the authority is to be asked now.
+    /// Returns whether to request a certificate now.
     pub fn is_due(&self, now: UnixTime, target: DomainTarget) -> bool {
         // A clock that was set back must not put off all attempts.
         let age = |at: &UnixTime| now.0.abs_diff(at.0);
@@ -72,7 +77,7 @@ impl CertificateAttempts {
         });
         let allowed = match target {
             DomainTarget::Here => ATTEMPTS_PER_HOUR_MAX,
-            // The others are kept for the moment at which a person has mended the cause.
+            // The remaining attempts are saved for when an admin has fixed the cause.
             DomainTarget::Unreachable => ATTEMPTS_PER_HOUR_MAX / 2,
             DomainTarget::Nowhere | DomainTarget::Elsewhere => 0,
         };
@@ -80,14 +85,14 @@ impl CertificateAttempts {
             && self.recent.last().is_none_or(|it| age(it) >= pause)
     }
 
-    /// Counts an attempt.
     pub fn record(&mut self, now: UnixTime) {
         self.recent.push(now);
         self.recent.drain(..self.recent.len().saturating_sub(ATTEMPTS_PER_HOUR_MAX));
         self.streak = self.streak.saturating_add(1);
     }
 
-    /// Ends the pause: an attempt has succeeded, a person has asked again, or the domain has come to lead here.
+    /// Call this when an attempt has succeeded, an admin has requested another one, or the domain
+    /// has started to point here.
     pub fn reset_backoff(&mut self) {
         self.streak = 0;
     }

@@ -1,38 +1,38 @@
-//! Lines in a balancer's configuration that work against baton, as the node beside it has found them.
+//! Warnings about lines in a balancer's configuration that interfere with baton. The node on the
+//! balancer's machine finds them and reports them to the leader.
 
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::group::Group;
 use crate::cluster::policy::RolloutStrategy;
 
-/// Remarks on one group that a node keeps.
+/// Maximum number of warnings that a node keeps for one group.
 pub const CONFIG_WARNINGS_MAX: usize = 100;
 
-/// Line that works against baton.
+/// Warning about one line of a balancer's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BalancerConfigWarning {
-    /// Consequence of the line.
     pub effect: ConfigImpact,
     /// Sentence that names the line.
     pub problem: String,
-    /// Edit that helps.
+    /// Suggested edit.
     pub fix: String,
 }
 
 /// Consequence of a line, the worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ConfigImpact {
-    /// The service gets other requests than the site means it to, or a log loses lines.
+    /// The service gets different requests than the site intends, or a log loses lines.
     Harm,
-    /// No request takes the way that baton steers.
+    /// No request goes through the upstream that baton controls.
     Unused,
-    /// Some requests take another way to the servers, and fail during a restart.
+    /// Some requests bypass baton's upstream, and fail during a restart.
     Around,
     /// The error guard does not see some requests.
     Uncounted,
     /// The users of a canary see both versions.
     NoCookie,
-    /// A setting of the site gives way to baton's.
+    /// baton's setting overrides a setting of the site.
     Overridden,
 }
 
@@ -49,13 +49,13 @@ impl ConfigImpact {
 }
 
 impl BalancerConfigWarning {
-    /// Whether the remark matters to this group.
     pub fn concerns(&self, group: &Group) -> bool {
         self.effect.matters(group.stable.map(|_| !group.switches_files), group.policy.strategy)
     }
 }
 
-/// Returns the remarks that go to the leader with each report: the first one of each effect.
+/// Returns the warnings that go to the leader with each report: the first one of each effect,
+/// except `Overridden`.
 pub(super) fn for_leader(warnings: &[BalancerConfigWarning]) -> Vec<BalancerConfigWarning> {
     let mut chosen =
         Vec::from_iter(warnings.iter().filter(|it| it.effect != ConfigImpact::Overridden));

@@ -1,4 +1,7 @@
-//! Part of the log that concerns one node.
+//! The part of the cluster state that concerns one node: its assignments, its permits and the
+//! releases that it needs.
+//!
+//! The agent sees the replicated log only through this view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,14 +24,13 @@ use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_mesh::signed_header::SignedHeader;
 
-/// Part of the replicated state that concerns one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DesiredState {
     /// Last confirmed incarnation of the node; `None` while it is not a member.
     pub incarnation: Option<Incarnation>,
-    /// Releases that only removed groups have had.
+    /// Releases that belong only to removed groups.
     pub abandoned: Vec<ReleaseId>,
-    /// Level of the mesh.
+    /// Feature level of the mesh.
     pub level: Level,
     /// Assignment of the node in each of its groups.
     pub assignments: BTreeMap<GroupName, Assignment>,
@@ -38,15 +40,17 @@ pub struct DesiredState {
     pub task: Option<HeldTask>,
     /// Runs of jobs that the leader has given to the node.
     pub runs: BTreeMap<RunId, OpenRun>,
-    /// Last runs of the node that the log has as interrupted.
+    /// Latest job runs on this node that the log records as interrupted.
     pub interrupted: BTreeSet<RunId>,
     /// Removed groups whose services the node must stop.
     pub removed: BTreeSet<GroupName>,
-    /// Releases that each of these groups has had. The newest of the same services are fetched in advance.
+    /// Release history of each group of the node. The newest releases of these services are fetched
+    /// in advance.
     pub histories: BTreeMap<GroupName, ReleaseHistory>,
-    /// Releases that these groups run, roll out or may go back to.
+    /// Releases that the node's groups run, roll out or may roll back to.
     pub required: BTreeMap<ReleaseId, SignedHeader>,
-    /// Releases from before this log. The node keeps those that it has, and gives them their new signatures.
+    /// Releases that predate this log. The node keeps those that it has, and gives them their new
+    /// signatures.
     pub inherited: BTreeMap<ReleaseId, SignedHeader>,
     /// Stages whose gates are to be measured, if the node can measure any.
     pub gated: GatedStages,
@@ -104,7 +108,8 @@ impl DesiredState {
         desired
     }
 
-    /// Returns the releases that the node is to start, each with its permit. A new member needs none, and one that waits for its turn has none yet.
+    /// Returns the releases that the node is about to start, each with its permit. A new member
+    /// needs no permit, and a member that waits in a rollout has none yet.
     pub(super) fn pending_starts(&self) -> BTreeSet<(Option<PermitId>, ReleaseId)> {
         let start = |assignment: &Assignment| match &assignment.held {
             Some(held) => Some((Some(held.id), held.release)),
@@ -192,7 +197,8 @@ impl DesiredState {
     }
 }
 
-/// Returns whether all other members are new, absent or in maintenance (rule Last server of `docs/safety.md`).
+/// Returns whether all other members are new, absent or in maintenance (rule Last server of
+/// `docs/safety.md`).
 fn is_last_server(cluster: &ClusterState, group: &Group, node: NodeId) -> bool {
     let may_serve = |(other, member): (&NodeId, &GroupMember)| {
         *other != node
@@ -207,13 +213,14 @@ fn is_last_server(cluster: &ClusterState, group: &Group, node: NodeId) -> bool {
         && !mutant::active(Mutant::LastServerLeaves)
 }
 
-/// Returns the weight of the visit. The permit of an aborted rollout keeps its rule, so that an abort lets no failed instance in.
+/// Returns how the visit affects the rollout. A permit of an aborted rollout keeps its rule, so
+/// that an abort cannot put a failed instance into service.
 fn visit_rule(cluster: &ClusterState, group: &Group, held: Option<&Permit>) -> VisitRule {
     let rollout =
         group.rollouts.iter().next_back().filter(|it| held.is_some() || !it.phase.is_over());
     match rollout {
         _ if cluster.level() < Level::FIFTH || group.is_rolling_back() => VisitRule::Off,
-        // A page would reach the database that a person works on.
+        // A page request would reach the database that an admin is working on.
         _ if group.maintenance().is_some() => VisitRule::Off,
         Some(it) if it.is_rolling_back() || held.is_some_and(|permit| it.is_control(permit)) => {
             VisitRule::Off
@@ -240,8 +247,8 @@ fn held_permit(group: &Group, permit: &Permit, step: &RolloutStep) -> HeldPermit
     }
 }
 
-/// Returns the release under way that a member is still to start, once a task or another member has had its turn. Before that,
-/// the first member would only be held up by work ahead.
+/// Returns the rollout's release if this member has yet to start it, but only once a task or
+/// another member has got a permit. Preparing any earlier would only slow down the first member.
 fn upcoming_release(
     cluster: &ClusterState,
     (name, group): (&GroupName, &Group),

@@ -1,4 +1,7 @@
-//! Gates that this node measures while rollouts wait for them.
+//! Schedules the measurements of gates on this node.
+//!
+//! A gate is a check that a stage of a rollout must pass before the rollout continues. A node
+//! measures each gate that it knows repeatedly, for as long as a rollout waits for it.
 
 use core::fmt;
 use core::time::Duration;
@@ -16,40 +19,33 @@ use baton_base::time::Instant;
 /// Pause between two measurements of a gate.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Measurement that the runtime makes. It answers with the result within a time limit.
+/// Request for the runtime to measure a gate. The runtime responds within a time limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GateMeasurement {
     /// Group whose rollout waits.
     pub group: GroupName,
-    /// Gate to measure.
     pub gate: GateName,
     /// Stage that the result is for.
     pub stage: GatedStage,
-    /// Time for which all servers of the stage have run the release, as far as this node knows. Older data says nothing
-    /// about the release.
+    /// Time for which all servers of the stage have run the release, as far as this node knows.
+    /// Older data says nothing about the release.
     pub age: Duration,
-    /// Number that no other measurement of this node has.
+    /// Unique among this node's measurements.
     pub number: u64,
 }
 
-/// Result of a measurement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GateResult {
-    /// The release passes.
     Passed {
         /// Description of what was found.
         finding: String,
     },
-    /// The release fails.
     Failed {
         /// Description of what was found.
         finding: String,
     },
     /// Nothing was found that speaks for or against the release.
-    Inconclusive {
-        /// Cause.
-        reason: String,
-    },
+    Inconclusive { reason: String },
 }
 
 impl GateResult {
@@ -79,14 +75,15 @@ impl fmt::Display for GateResult {
 pub struct GateReading {
     /// Stage that is measured.
     pub stage: GatedStage,
-    /// Last result, with the last round in which the node had been asked before that measurement began.
+    /// Last result, with the last report round that the node had seen before that measurement
+    /// began.
     pub last: Option<(Round, GateResult)>,
 }
 
 /// Readings of each gate that a node can measure, by the group whose rollout waits.
 pub type GateReadings = BTreeMap<GateName, BTreeMap<GroupName, GateReading>>;
 
-/// Stage of each group whose rollout waits for gates, with these.
+/// For each group whose rollout waits for gates: the stage and its gates.
 pub type GatedStages = BTreeMap<GroupName, (GatedStage, Vec<GateName>)>;
 
 /// Measurements of this node.
@@ -128,7 +125,8 @@ impl GateMonitor {
         }
     }
 
-    /// Returns the next measurement that is due. `round` is the last one in which this node was asked.
+    /// Returns the next measurement that is due. `round` is the last report round that this node
+    /// has seen.
     pub(super) fn poll_measurement(
         &mut self,
         now: Instant,
@@ -144,7 +142,7 @@ impl GateMonitor {
         Some(GateMeasurement { group, gate, stage, age: now.since(due.since), number })
     }
 
-    /// Takes the result of a measurement. Its stage may be over by now, or have begun anew with more servers.
+    /// Records a result, unless its stage has since finished or restarted with more servers.
     pub(super) fn on_result(
         &mut self,
         now: Instant,

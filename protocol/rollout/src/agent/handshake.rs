@@ -1,10 +1,12 @@
-//! Beginning under a permit that concerns the whole server: for maintenance, and for a task.
+//! Handshake with the log before the first step under a permit for a whole server. Maintenance and
+//! tasks share it.
 //!
 //! ```text
-//! Idle → Asking → Recording → Begun
+//! Idle → Requesting → Recording → Begun
 //! ```
-//! The holder asks the log whether the permit still stands, and begins only if the answer comes in time (rule Two steps of
-//! `docs/safety.md`). For maintenance, the answer must be on disk first.
+//! The holder of the permit proposes `Begin` with a nonce, and acts only if the log echoes that
+//! nonce in time (rule Two steps of `docs/safety.md`). This proves that the permit is still open.
+//! For maintenance, the permit must also be on disk first.
 
 use std::collections::VecDeque;
 
@@ -18,10 +20,10 @@ use baton_base::id::{Incarnation, Nonce, PermitId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
-/// Outputs of a holder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum HolderOutput {
-    /// Permit under which the holder has begun, or may have. Answered by [`PermitHandshake::on_persisted`].
+    /// Write to disk the permit under which the holder has begun, or may have. Answered by
+    /// [`PermitHandshake::on_persisted`].
     Persist(Option<PermitId>),
     /// Command for the leader. It may be lost or refused silently, and is repeated.
     Propose(ClusterCommand),
@@ -29,19 +31,20 @@ pub(super) enum HolderOutput {
 
 #[derive(Clone, Debug)]
 enum State {
-    /// The holder has nothing to ask.
     Idle,
-    /// The holder asks the log whether it may begin.
+    /// The holder waits for the log to confirm its `Begin`.
     Requesting {
         /// Time of the first request under this permit.
         first: Instant,
-        /// Time of the first request with the present nonce.
+        /// Time of the first request with the current nonce.
         since: Instant,
         retry_at: Instant,
         rejections: Backoff,
     },
     /// The permit is on its way to the disk.
-    Recording { requested_at: Instant },
+    Recording {
+        requested_at: Instant,
+    },
     /// The holder may act.
     Begun,
 }
@@ -57,7 +60,8 @@ pub(super) struct PermitHandshake {
     /// Nonce of the last request.
     nonce: Nonce,
     handed_back: Option<PermitId>,
-    /// Permit that an earlier incarnation has begun. The log forgets that with the next `Begin`, and a restored disk has no journal.
+    /// Permit under which an earlier incarnation has begun. It is remembered here, because the next
+    /// `Begin` overwrites that fact in the log, and a restored disk has no journal.
     inherited: Option<PermitId>,
     repeat_at: Instant,
     /// Number of journals that are not on disk yet.
@@ -81,12 +85,13 @@ impl PermitHandshake {
         }
     }
 
-    /// Begins without a journal. For work that a restarted daemon never begins again, the log is enough.
+    /// Creates a handshake that writes nothing to disk. The log is enough for work that a restarted
+    /// daemon never begins again.
     pub(super) fn without_journal(nonce: Nonce) -> Self {
         Self { has_journal: false, ..Self::new(None, nonce) }
     }
 
-    /// Returns the permit under which the holder has begun, or may have, by its disk.
+    /// Returns the permit under which, according to the journal, the holder has begun or may have.
     pub(super) fn journal(&self) -> Option<PermitId> {
         self.journal
     }
@@ -101,7 +106,7 @@ impl PermitHandshake {
         matches!(self.state, State::Begun)
     }
 
-    /// Ends the requests. The next one begins anew.
+    /// Abandons the handshake. The next call of [`PermitHandshake::advance`] starts a new one.
     pub(super) fn stop(&mut self) {
         self.state = State::Idle;
     }
@@ -131,7 +136,7 @@ impl PermitHandshake {
         self.advance_request(now, incarnation, permit, phase);
     }
 
-    /// Asks to begin, with a higher nonce than any before.
+    /// Starts a request to begin, with a higher nonce than any before.
     fn start_request(&mut self, now: Instant, first: Instant, phase: PermitPhase) {
         let newest = match phase {
             PermitPhase::Begun { nonce, .. } => nonce,
@@ -172,7 +177,8 @@ impl PermitHandshake {
                 return;
             }
             failpoint::reach(Failpoint::MaintenanceBegun);
-            // The disk must have this before the first step. Otherwise a restarted daemon could not know about it.
+            // The disk must have this before the first step. Otherwise a restarted daemon could not
+            // know about it.
             self.state = State::Recording { requested_at: since };
             return self.record(Some(permit));
         }
@@ -187,7 +193,8 @@ impl PermitHandshake {
         }
     }
 
-    /// Whether nothing was done under this permit. That an earlier incarnation has begun may mean that it has.
+    /// Whether nothing was done under this permit. An earlier incarnation that has begun may have
+    /// done something.
     fn is_untouched(&self, permit: PermitId) -> bool {
         !self.inherits(permit) && self.journal != Some(permit)
     }
@@ -211,17 +218,16 @@ impl PermitHandshake {
         }
     }
 
-    /// Adds a command to the outputs.
     pub(super) fn propose(&mut self, command: ClusterCommand) {
         self.outputs.push_back(HolderOutput::Propose(command));
     }
 
-    /// Returns the next output.
     pub(super) fn poll_output(&mut self) -> Option<HolderOutput> {
         self.outputs.pop_front()
     }
 
-    /// Returns when [`PermitHandshake::advance`] has something to do under `permit` without any input.
+    /// Returns when [`PermitHandshake::advance`] has something to do under `permit` without any
+    /// input.
     pub(super) fn poll_timeout(&self, permit: PermitId) -> Option<Instant> {
         match self.state {
             State::Requesting { .. } if self.handed_back == Some(permit) => Some(self.repeat_at),

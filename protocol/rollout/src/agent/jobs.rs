@@ -1,7 +1,8 @@
-//! Runs of jobs that this server has. Each is started at most once, whatever happens to the daemon.
+//! Runs of scheduled jobs on this server. Each run starts at most once, even if the daemon crashes.
 //!
-//! The holder asks the log to begin, with a nonce of its own, and starts the job only if the log shows this nonce in time. Any other
-//! nonce is that of an earlier daemon, which may have started the job.
+//! The daemon proposes `Begin` with a fresh nonce, and starts the job only if the log echoes that
+//! nonce in time. A nonce that is not this daemon's belongs to an earlier daemon, which may have
+//! started the job already.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,7 +23,7 @@ pub enum JobAction {
     Find(RunId, ReleaseId),
 }
 
-/// Processes that a run has started, and that outlive its main process. They keep no further run from beginning.
+/// Processes that outlive the main process of a job run. They do not block later runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeftoverProcesses {
     /// Run that has started them.
@@ -33,7 +34,6 @@ pub struct LeftoverProcesses {
     pub killed: Option<String>,
 }
 
-/// Outputs of the holder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum JobOutput {
     Act(JobAction),
@@ -43,9 +43,9 @@ pub(super) enum JobOutput {
 
 #[derive(Clone, Debug)]
 enum State {
-    /// The holder has asked nothing yet, or has given up its last request.
+    /// No request has been sent yet, or the last one has expired.
     Idle,
-    /// The holder has asked to begin since this time.
+    /// `Begin` was first proposed with this nonce at this time.
     Requesting(Nonce, Instant),
     /// The runtime was told to start or to find the job.
     Dispatched(Nonce),
@@ -60,11 +60,11 @@ struct AssignedRun {
     repeat_at: Instant,
 }
 
-/// Holder of the runs that the leader has given to this node.
+/// Tracks the job runs that the leader has assigned to this node.
 #[derive(Debug)]
 pub(super) struct JobHolder {
     runs: BTreeMap<RunId, AssignedRun>,
-    /// The nonces of this daemon are above the first one, up to the last one.
+    /// This daemon's nonces are greater than `first_nonce`, and at most `last_nonce`.
     first_nonce: Nonce,
     last_nonce: Nonce,
     leftovers: Vec<LeftoverProcesses>,
@@ -86,7 +86,6 @@ impl JobHolder {
         }
     }
 
-    /// Follows the log.
     pub(super) fn follow(&mut self, now: Instant, runs: &BTreeMap<RunId, OpenRun>) {
         self.runs.retain(|id, _| runs.contains_key(id));
         for (id, run) in runs {
@@ -125,7 +124,8 @@ impl JobHolder {
                     held.state = State::Dispatched(begun);
                     JobOutput::Act(JobAction::Start(id.clone(), release))
                 }
-                // The leader counts the job's timeout from this entry on. A late start could overlap with the next run.
+                // The leader counts the job's timeout from this entry on. A late start could
+                // overlap with the next run.
                 (_, Some(begun)) if is_own(begun) => report(begun, RunReport::Return),
                 (_, Some(begun)) => {
                     held.state = State::Dispatched(begun);
@@ -138,7 +138,7 @@ impl JobHolder {
         }
     }
 
-    /// Takes all leftovers that the runtime knows. It lists killed ones for a few minutes.
+    /// Replaces the known leftovers. The runtime keeps listing killed ones for a few minutes.
     pub(super) fn set_leftovers(&mut self, leftovers: Vec<LeftoverProcesses>) {
         self.leftovers = leftovers;
     }
@@ -168,7 +168,6 @@ impl JobHolder {
         }
     }
 
-    /// Takes the result of a run.
     pub(super) fn on_ended(&mut self, now: Instant, id: &RunId, outcome: &TaskOutcome) {
         if let Some(held) = self.runs.get_mut(id)
             && let State::Dispatched(nonce) = held.state
@@ -202,7 +201,7 @@ mod tests {
         RunId { group: "web".parse().unwrap(), job: "mail".parse().unwrap(), due: UnixTime(60) }
     }
 
-    /// Shows the holder a state of the log at a second, and returns what it does.
+    /// Applies a state of the log at `second`, and returns the holder's outputs.
     fn step(holder: &mut JobHolder, second: u64, begun: Option<u64>) -> Vec<JobOutput> {
         let (node, timeout, begun) = (NodeId([1; 32]), Duration::ZERO, begun.map(Nonce));
         let run = OpenRun { due: id().due, node, release: RELEASE, timeout, begun };

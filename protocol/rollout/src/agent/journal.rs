@@ -1,4 +1,5 @@
-//! On-disk state of the agent for one group, with which it repeats interrupted steps after a crash.
+//! The agent's on-disk state for one group. After a crash, the agent uses it to repeat interrupted
+//! steps.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +19,11 @@ pub struct Journal {
     pub spare: Option<ReleaseId>,
     /// Progress under the last permit that the service held.
     pub step: JournalStep,
-    /// Weight of the service in its balancers. It applies after a restart, until the node knows the log again.
+    /// Weight of the service in its balancers. It applies after a restart, until the node knows the
+    /// log again.
     pub weight: Weight,
-    /// Status that the front page had before the step under the last permit, if it was visited and worked.
+    /// HTTP status of the front page before the step under the last permit, if the page was visited
+    /// and worked.
     #[serde(with = "Field::<5>")]
     pub old_front_page: Option<u16>,
 }
@@ -43,6 +46,6 @@ pub enum JournalStep {
     Nothing,
     /// The service is, or may be, out of service.
     Begun(PermitId),
-    /// The holder asks to begin in this incarnation. Nothing was moved before.
+    /// The holder has requested to begin in this incarnation, and has changed nothing before that.
     Asked(PermitId, Incarnation),
 }

@@ -1,13 +1,14 @@
-//! Wait of a daemon that has just started for a current log, which says whether its releases are still the right ones.
+//! After a start, the daemon waits briefly for an up-to-date log, which shows whether its installed
+//! releases are still the right ones.
 
 use core::time::Duration;
 
 use baton_base::time::Instant;
 
-/// Time after which a server starts what it has. Services must start without a quorum, too.
+/// After this time a server starts its installed releases anyway, because services must also start
+/// without a quorum.
 pub const LOG_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// State of the wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogWait {
     /// The agent has had no input, and so does not know the time.
@@ -17,7 +18,7 @@ pub(super) enum LogWait {
 }
 
 impl LogWait {
-    /// Follows the clock, and returns whether the time is up just now.
+    /// Advances the wait to `now`. Returns true only in the call in which it expires.
     pub(super) fn poll_expired(&mut self, now: Instant) -> bool {
         match *self {
             Self::NotStarted => *self = Self::Until(now.after(LOG_WAIT_TIMEOUT)),

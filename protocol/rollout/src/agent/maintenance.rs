@@ -1,7 +1,9 @@
-//! Maintenance of this server: its services leave their balancers before the work, and return after it.
+//! Maintenance of this server: its services leave their balancers before the work, and return after
+//! it.
 //!
-//! The holder withdraws the services once it has begun ([`PermitHandshake`]). After a restart it asks again. Until then, balancers
-//! keep what they were told.
+//! The holder of the maintenance permit withdraws the services once the log has confirmed the
+//! permit ([`PermitHandshake`]). A restarted daemon repeats that handshake. Until it has, the
+//! balancers keep their last instructions.
 
 use std::collections::BTreeSet;
 
@@ -16,22 +18,21 @@ use baton_base::id::{GroupName, Incarnation, Nonce, PermitId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
-/// How long services have to get ready after a person has returned the server, or if they were ill before the work. Then
-/// the permit closes nevertheless, so that a rollout can repair them. This is the default deadline of a service's start.
+/// How long services have to get ready if an admin has returned the server, or if they were
+/// unhealthy before the work. After that the permit closes anyway, so that a rollout can repair
+/// them. Equals the default start timeout of a service.
 const READY_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(60);
 
-/// Minimum time from a command's success until the permit closes. Commands such as `reboot` and `systemctl restart`
-/// return before their effect is seen here.
+/// Minimum time from a command's success until the permit closes. Commands such as `reboot` and
+/// `systemctl restart` return before their effect is seen here.
 const SETTLE_DELAY: core::time::Duration = core::time::Duration::from_secs(10);
 
 /// Open permit for maintenance, as its holder sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldMaintenance {
-    /// Id of the permit.
     pub permit: PermitId,
     /// Progress of the permit in the log.
     pub phase: PermitPhase,
-    /// State of the work.
     pub state: WorkState,
     /// Groups in which the server was out of service already before the work.
     pub unhealthy_in: BTreeSet<GroupName>,
@@ -46,19 +47,19 @@ pub(super) struct MaintenanceHolder {
     held: Option<HeldMaintenance>,
     /// Progress until the services are withdrawn.
     handshake: PermitHandshake,
-    /// Time since which the services return, as the work is over.
+    /// When the work finished and the services began to return to their balancers.
     returning_since: Option<Instant>,
     repeat_at: Instant,
 }
 
 impl MaintenanceHolder {
-    /// Creates a holder that continues from its journal. Its requests have higher numbers than `nonce`.
+    /// Creates a holder that continues from its journal. Its requests have higher numbers than
+    /// `nonce`.
     pub(super) fn new(incarnation: Incarnation, journal: Option<PermitId>, nonce: Nonce) -> Self {
         let handshake = PermitHandshake::new(journal, nonce);
         Self { incarnation, held: None, handshake, returning_since: None, repeat_at: Instant::ZERO }
     }
 
-    /// Returns the open permit.
     pub(super) fn permit(&self) -> Option<PermitId> {
         self.held.as_ref().map(|held| held.permit)
     }
@@ -82,8 +83,8 @@ impl MaintenanceHolder {
         if may_be_out && !forgets { ServiceUsage::Undecided } else { ServiceUsage::InUse }
     }
 
-    /// Whether an earlier incarnation may have withdrawn the services. The journal does not know this on a disk that was
-    /// restored from an image.
+    /// Whether an earlier incarnation may have withdrawn the services. The journal does not know
+    /// this on a disk that was restored from an image.
     fn has_begun_earlier(&self) -> bool {
         self.held.as_ref().is_some_and(|held| match held.phase {
             PermitPhase::Granted => false,
@@ -94,7 +95,8 @@ impl MaintenanceHolder {
         })
     }
 
-    /// Follows the log. A permit that is closed ends the maintenance, and a new one begins with a new request.
+    /// Follows the log. A permit that is closed ends the maintenance, and a new one begins with a
+    /// new request.
     pub(super) fn follow(&mut self, held: Option<HeldMaintenance>) {
         if held.as_ref().map(|held| held.permit) != self.permit() {
             self.handshake.stop();
@@ -103,9 +105,11 @@ impl MaintenanceHolder {
         self.held = held;
     }
 
-    /// Takes every step that is due. `incarnation` is that of the node, once the log has confirmed it. Before that, the
-    /// log may be old. `unready` are the groups whose services are not proven ready and in use, with the time that their
-    /// balancers need to take a server back.
+    /// Takes every step that is due.
+    ///
+    /// `incarnation` is `None` until the log has confirmed it, because the log may be stale before
+    /// that. `unready` holds the groups whose services are not yet proven ready and in use, and the
+    /// time that their balancers need to take a server back.
     pub(super) fn advance(
         &mut self,
         now: Instant,

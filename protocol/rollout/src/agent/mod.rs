@@ -1,17 +1,26 @@
-//! Agent of one node: fetch, stage, permit, drain, switch, start, probe, report.
+//! The agent: the state machine on each node that fetches releases, runs the node's services, and
+//! reports their health to the leader.
 //!
-//! * [`releases`]: brings releases to the disk; [`retention`]: chooses those that stay there
-//! * [`controller`]: runs one service and moves it from release to release; [`service`]: its process;
-//!   [`journal`]: its state that survives a crash
-//! * [`desired_state`]: the part of the log for this node; [`report`]: this node's evidence for the leader
-//! * [`maintenance`]: work of people on this server; [`task`]: commands of a release; `begin`: the first step of both
-//! * [`log_wait`]: the start of services after a boot; [`server_list`]: the servers that the balancer beside this node is to have,
-//!   and [`address_choice`] their addresses; [`config_warning`]: lines of its configuration that work against baton; [`certificate`]: its domains
-//! * [`jobs`]: runs of scheduled jobs; [`removed_groups`]: the end of a service; [`worker_limits`]: which workers may run
-//! * [`balancer`]: traffic that load balancers send to a service, and their [`request_counts`] and [`routes`]; [`gates`]: checks that a release must pass;
-//!   [`visit`]: whether the pages of a new instance work
-//! * [`shutdown`]: the drain when the machine shuts down; [`warm_up`]: when probes on a shared socket count; [`port_owner`]: whether
-//!   another program answers them. The runtime of each instance drives these three itself
+//! A permit is the leader's permission, recorded in the replicated log, to take a server out of
+//! service. In a rollout, the agent stages the release, waits for its permit, drains the service,
+//! switches the release, then starts and probes the new process. The agent does no I/O: the runtime
+//! feeds it [`Input`]s and carries out its [`Output`]s.
+//!
+//! - Releases: [`releases`] fetches them, and [`retention`] chooses which stay on disk.
+//! - Services: [`controller`] moves one service from release to release, [`service`] models its
+//!   process, and [`journal`] is the state that survives a crash. [`log_wait`] delays the start
+//!   after a boot.
+//! - Leader: [`desired_state`] is what the log asks of this node, and [`report`] is the node's
+//!   health report.
+//! - Other work: [`maintenance`] and [`task`], which share the handshake in `begin`; [`jobs`],
+//!   [`removed_groups`] and [`worker_limits`].
+//! - Load balancers: their state ([`balancer`]), request counts ([`request_counts`], [`routes`]),
+//!   server list ([`server_list`], [`address_choice`]), configuration warnings ([`config_warning`])
+//!   and TLS certificates ([`certificate`]).
+//! - Checks of a release: [`gates`], and [`visit`], which requests pages from a new instance.
+//! - Driven directly by the runtime of each instance: [`shutdown`] (drain when the machine shuts
+//!   down), [`warm_up`] (when probes on a shared socket count) and [`port_owner`] (whether another
+//!   process answers the probes).
 
 pub mod address_choice;
 pub mod balancer;
@@ -87,17 +96,16 @@ use visit::real_site::{SiteVisitRequest, SiteVisitResult, SiteVisits};
 use visit::{BalancerSite, VisitMessage};
 use worker_limits::{WorkerLimitTracker, WorkerLimits};
 
-/// Time without progress after which a release's missing chunks are requested anew. The swarm recovers from losses
-/// sooner; this covers what it does not notice.
+/// Time without progress after which a release's missing chunks are requested again. The swarm
+/// recovers from losses sooner; this timeout covers the losses that it does not notice.
 const STALL_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(15);
 
-/// Time for which a release is kept after a person has last asked for it.
+/// How long a release is kept after a user last requested it.
 const REQUEST_RETENTION: core::time::Duration = core::time::Duration::from_secs(60);
 
-/// Maximum age of a balancer reading in a report: four times the pause between two readings.
+/// Maximum age of a balancer reading in a report: four times the polling interval.
 const READING_AGE_MAX: core::time::Duration = core::time::Duration::from_secs(2);
 
-/// Inputs of an agent.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// The time of `poll_timeout` has come.
@@ -106,19 +114,17 @@ pub enum Input {
     DesiredState(Box<DesiredState>),
     /// A release was announced, and its publisher's signature is valid.
     Announced(SignedHeader),
-    /// A person wants this release here, and repeats that while waiting for it.
+    /// A user wants this release on this node. The input is repeated while the user waits.
     Requested(SignedHeader),
-    /// A person wants all staged releases checked.
+    /// An admin requests a check of all staged releases.
     Scrub,
-    /// The runtime reports an event of a service.
     Service(InstanceName, ServiceEvent),
-    /// The store reports an event.
     Store(StoreEvent),
     /// The swarm has every chunk of an object.
     Fetched(ObjectId),
     /// Share of a release that is on this node, in thousandths.
     Progress(ReleaseId, u16),
-    /// A leader asks for evidence.
+    /// A leader requests a health report, in this round.
     ReportRequested(Round),
     /// Result of the task under this permit.
     TaskEnded(PermitId, TaskOutcome),
@@ -126,29 +132,30 @@ pub enum Input {
     JobEnded(RunId, TaskOutcome),
     /// All processes that runs of jobs have left on this node.
     Leftovers(Vec<LeftoverProcesses>),
-    /// The runtime has done what it can about the service of a removed group.
+    /// The runtime has cleaned up the service of a removed group, as far as it can.
     Cleared(GroupName, ServiceRemains),
-    /// No worker runs any more that this order forbids.
+    /// All workers that these limits forbid have stopped.
     WorkersLimited(GroupName, WorkerLimits),
-    /// State of the sites that the balancer beside this node has for a group in maintenance.
+    /// How far the local balancer has closed the sites of a group that is in maintenance.
     Closure(GroupName, Option<ClosureReport>),
     /// Status of the local balancer for a group.
     BalancerStatus(GroupName, BalancerStatus),
-    /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
+    /// Groups whose local nginx site is still the one that baton 0.5 set up.
     OldSites(BTreeSet<GroupName>),
-    /// All remarks on the configuration of the balancer beside this node.
+    /// All warnings about the configuration of the local balancer.
     ConfigWarnings(GroupName, Vec<BalancerConfigWarning>),
-    /// Site that the balancer has in front of a group, if it reaches that by HTTP.
+    /// The local balancer's site for a group, if the balancer reaches the group by HTTP.
     Site(GroupName, Option<BalancerSite>),
-    /// Word of the leader about the visits of a group.
+    /// Message from the leader about the visits of a group.
     VisitMessage(GroupName, VisitMessage),
     /// Result of the visit of a real site.
     SiteVisited(GroupName, SiteVisitResult),
     /// Result of a measurement.
     Measured(GateMeasurement, GateResult),
-    /// Traffic from the balancers of a group, as reported by the leader while this node held this permit, or none.
+    /// The leader's summary of the traffic to a group's service. The permit is the one that this
+    /// node held at that time, if any.
     TrafficUpdate(Option<PermitId>, GroupName, TrafficUpdate),
-    /// Word of the leader on whether the servers of a group share a failure.
+    /// The leader reports whether the servers of a group share a failure.
     SharedFailure(GroupName, bool),
     /// The leader rejected a proposal.
     ProposalRejected,
@@ -156,7 +163,6 @@ pub enum Input {
     Persisted(WriteToken),
 }
 
-/// Outputs of an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Batch to write to disk. Answered by `Persisted`.
@@ -169,13 +175,13 @@ pub enum Output {
     Job(JobAction),
     /// Removed group whose service is to be stopped for good. Answered by `Cleared`.
     Clear(GroupName),
-    /// Limits for the workers of a group. Answered by `WorkersLimited`, unless another order comes first.
+    /// Limits for the workers of a group. Answered by `WorkersLimited`, unless newer limits replace
+    /// them first.
     LimitWorkers(GroupName, WorkerLimits),
     /// Measurement of a gate to make. Answered by `Measured`.
     Measure(GateMeasurement),
     /// Visit of a real site to make. Answered by `SiteVisited`.
     VisitSite(GroupName, SiteVisitRequest),
-    /// Command for the store.
     Store(StoreCommand),
     /// Object for the swarm to fetch or serve.
     Want(WantedObject),
@@ -183,22 +189,20 @@ pub enum Output {
     Unwant(ReleaseId),
     /// Release to announce to the mesh.
     Publish(SignedHeader),
-    /// Command for the leader. It may be lost silently; `ProposalRejected` follows if the leader rejects it.
+    /// Command for the leader. It may be lost silently; `ProposalRejected` follows if the leader
+    /// rejects it.
     Propose(ClusterCommand),
-    /// Report for the leader.
     Report(HealthReport),
 }
 
-/// Latest reading of a balancer.
 #[derive(Debug)]
 struct LatestReading {
     at: Instant,
-    /// Last round in which this node had been asked when the reading arrived.
+    /// Last report round that this node had seen when the reading arrived.
     round: Round,
     reading: BalancerReading,
 }
 
-/// The agent of one node.
 #[derive(Debug)]
 pub struct Agent {
     incarnation: Incarnation,
@@ -214,11 +218,12 @@ pub struct Agent {
     release_manager: ReleaseManager,
     /// Release that was seeded here last. It is kept even if it is old, as its rollout may follow.
     last_seeded: Option<ReleaseId>,
-    /// Releases that a person has asked for, and the times until which they are kept.
+    /// Releases that a user has requested, each with the time until which it is kept.
     requested: BTreeMap<ReleaseId, Instant>,
     controllers: BTreeMap<GroupName, ServiceController>,
     unassigned: BTreeMap<GroupName, [InstanceProcess; 2]>,
-    /// Last revision and overrides that the runtime has told of each instance, for a controller that comes later.
+    /// Last revision and overrides that the runtime reported for each instance. They are replayed
+    /// to a controller that is created later.
     reported_settings: BTreeMap<InstanceName, [Option<ServiceEvent>; 2]>,
     progress: BTreeMap<ReleaseId, (u16, Instant)>,
     readings: BTreeMap<GroupName, LatestReading>,
@@ -236,7 +241,6 @@ pub struct Agent {
     outputs: VecDeque<Output>,
 }
 
-/// Owner of a journal.
 #[derive(Clone, Debug)]
 enum JournalOwner {
     Service(GroupName),
@@ -244,7 +248,7 @@ enum JournalOwner {
     RemovedGroup(GroupName),
 }
 
-/// Returns the first nonce of a holder, which leaves room for higher numbers.
+/// Returns a random first nonce for a permit holder, low enough to leave room for later nonces.
 fn first_nonce(rng: &mut Rng) -> Nonce {
     Nonce(rng.next_u64() / 2)
 }
@@ -253,8 +257,8 @@ fn first_nonce(rng: &mut Rng) -> Nonce {
 const UNASSIGNED_MAX: usize = 64;
 
 impl Agent {
-    /// Creates the agent of a node in its `incarnation`, with the journals of its services and its maintenance, and the
-    /// gates that it can measure.
+    /// Creates the agent of a node in its `incarnation`, with the journals of its services and its
+    /// maintenance, and the gates that it can measure.
     pub fn new(
         mesh: MeshId,
         incarnation: Incarnation,
@@ -297,13 +301,13 @@ impl Agent {
         }
     }
 
-    /// Returns the manager of this node's releases.
     pub fn release_manager(&self) -> &ReleaseManager {
         &self.release_manager
     }
 
-    /// Returns whether this node will fetch the next release of a service, and its newest one, if any, is `base`. Another one may
-    /// have the chunks that `base` lacks.
+    /// Returns whether this node will fetch the next release of `service`, and has either no
+    /// release of it or `base` staged as its newest. A different release may have the chunks that
+    /// `base` lacks.
     pub fn awaits_successor(&self, service: &ServiceName, base: Option<ReleaseId>) -> bool {
         let own = self.release_manager.headers().filter(|(_, it)| it.service == *service);
         let newest = own.map(|(signed, it)| (it.sequence, signed.id())).max();
@@ -316,7 +320,8 @@ impl Agent {
         self.confirmed_incarnation().is_some()
     }
 
-    /// Returns the groups whose installed releases must not start after a boot; `None` while the log is awaited.
+    /// Returns the groups whose installed releases must not start after a boot; `None` while the
+    /// log is awaited.
     pub fn stale_groups(&self) -> Option<BTreeSet<GroupName>> {
         let stale = self.controllers.iter().filter(|(_, it)| it.missed_release().is_some());
         (self.log_wait == LogWait::Done).then(|| stale.map(|(name, _)| name.clone()).collect_set())
@@ -327,7 +332,6 @@ impl Agent {
         self.controllers.get(group).is_none_or(|controller| controller.is_vacant(now, slot))
     }
 
-    /// Returns the report for the leader.
     pub fn report(&self, now: Instant) -> HealthReport {
         let thousandths = |id| (id, self.progress.get(&id).map_or(0, |(share, _)| *share));
         let services = self
@@ -374,7 +378,6 @@ impl Agent {
         report
     }
 
-    /// Returns the remarks on the balancer beside this node.
     pub fn remarks(&self) -> &BTreeMap<GroupName, Vec<BalancerConfigWarning>> {
         &self.remarks
     }
@@ -384,12 +387,12 @@ impl Agent {
         self.closures.get(group).copied()
     }
 
-    /// Returns the site that this balancer has in front of a group.
     pub fn site(&self, group: &GroupName) -> Option<&BalancerSite> {
         self.sites.get(group)
     }
 
-    /// Whether a service is to go to another release, and will prepare for that once any server has had its turn.
+    /// Whether a service must move to another release, but prepares for it only once the rollout
+    /// has granted its first permit.
     pub fn awaits_first_permit(&self) -> bool {
         self.desired.assignments.values().any(|assignment| {
             assignment
@@ -400,14 +403,13 @@ impl Agent {
         })
     }
 
-    /// Returns the permit for maintenance under which nobody uses the services of this node any more.
+    /// Returns the maintenance permit once all services of this node are out of use.
     fn withdrawn_under(&self) -> Option<PermitId> {
         let is_out = self.maintenance.usage() == ServiceUsage::Withdrawn
             && self.controllers.values().all(ServiceController::is_withdrawn);
         self.maintenance.permit().filter(|_| is_out)
     }
 
-    /// Takes the due steps of the maintenance, and withdraws or returns the services.
     fn advance_maintenance(&mut self, now: Instant) {
         let incarnation = self.confirmed_incarnation();
         let awaits_log = self.log_wait != LogWait::Done;
@@ -451,7 +453,6 @@ impl Agent {
         }
     }
 
-    /// Takes the due steps of the task.
     fn advance_task(&mut self, now: Instant) {
         self.task.advance(now, self.incarnation_for_task());
         while let Some(command) = self.task.poll_command() {
@@ -460,7 +461,6 @@ impl Agent {
         self.outputs.extend(self.task.poll_action().map(Output::Task));
     }
 
-    /// Takes the due steps of the runs of jobs.
     fn advance_jobs(&mut self, now: Instant) {
         if self.confirmed_incarnation().is_some() {
             self.jobs.advance(now, |release| self.release_manager.is_startable(release));
@@ -476,7 +476,8 @@ impl Agent {
         }
     }
 
-    /// Returns the confirmed incarnation, unless the task must wait for the check or the repair of its release.
+    /// Returns the confirmed incarnation, unless the task must wait for the check or the repair of
+    /// its release.
     fn incarnation_for_task(&self) -> Option<Incarnation> {
         let unstarted =
             self.desired.task.as_ref().filter(|task| task.phase == PermitPhase::Granted);
@@ -547,7 +548,8 @@ impl Agent {
         self.prune_releases();
     }
 
-    /// Forgets the service of a removed group. A group of the same name must not begin with its release.
+    /// Forgets the service of a removed group, so that a new group with the same name does not
+    /// start with the old release.
     fn forget_service(&mut self, now: Instant, name: GroupName, remains: ServiceRemains) {
         self.unassigned.remove(&name);
         if remains == ServiceRemains::AdoptedUnit {
@@ -602,7 +604,8 @@ impl Agent {
         self.collect_controller_outputs(name);
     }
 
-    /// Returns whether this node holds this open permit for its service in a group, or holds none.
+    /// Returns whether `permit` is the open permit that covers this node's service in `group`.
+    /// `None` matches if there is no such permit.
     fn holds(&self, permit: Option<PermitId>, group: &GroupName) -> bool {
         let held = self.controllers.get(group).and_then(ServiceController::permit);
         held.or(self.maintenance.permit()) == permit
@@ -639,6 +642,8 @@ impl Agent {
         }
     }
 
+    /// Forwards the outputs of the release manager, and returns whether the state of any release
+    /// changed.
     fn collect_release_outputs(&mut self) -> bool {
         let mut changed = false;
         while let Some(output) = self.release_manager.poll_output() {
@@ -703,8 +708,8 @@ impl Agent {
         optional
     }
 
-    /// Frees `missing` bytes for `release` (`None`: one that is being seeded) by deleting releases that rank below it.
-    /// If that is not enough, deletes nothing and returns `false`.
+    /// Frees `missing` bytes for `release` (`None`: one that is being seeded) by deleting releases
+    /// that rank below it. If that is not enough, deletes nothing and returns `false`.
     fn make_room(&mut self, release: Option<ReleaseId>, missing: u64) -> bool {
         let needed = self.needed_releases();
         let sizes =
@@ -769,7 +774,8 @@ impl Agent {
         }
     }
 
-    /// Records a balancer reading. Each reading starts after the previous one has arrived, so it shows a later state.
+    /// Records a balancer reading. Each reading starts after the previous one has arrived, so it
+    /// shows a later state.
     fn on_balancer_status(&mut self, now: Instant, name: GroupName, status: BalancerStatus) {
         let round = self.readings.get(&name).map(|last| last.round).unwrap_or_default();
         let reading = BalancerReading { round, status };
@@ -827,7 +833,8 @@ impl Machine for Agent {
             Input::Fetched(object) => self.release_manager.on_fetched(object),
             Input::Progress(release, thousandths) => self.on_progress(now, release, thousandths),
             Input::ReportRequested(round) => {
-                // A leader may repeat an old round. With it, old balancer readings would count as new.
+                // A leader may repeat an old round. With it, old balancer readings would count as
+                // new.
                 self.round = self.round.max(round);
                 self.with_all_controllers(now, ServiceController::advance); // drops readiness without a recent probe
             }

@@ -1,6 +1,8 @@
-//! Owner of a group's port: a probe that another program answers proves nothing (rule Port of `docs/safety.md`).
+//! Checks which process owns a group's port. A probe that another process answers proves nothing
+//! about the release (rule Port of `docs/safety.md`).
 //!
-//! The runtime of each instance drives this check itself, because only it can look at the processes of the server.
+//! The runtime of each instance drives this check itself, because only the runtime can inspect the
+//! server's processes.
 
 use core::fmt;
 use core::net::SocketAddr;
@@ -10,30 +12,28 @@ use baton_base::mutant::{self, Mutant};
 /// Socket that listens on the port of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listener {
-    /// Address of the socket.
     pub address: SocketAddr,
-    /// Program that holds the socket; `None` if it belongs to the service.
+    /// Process that holds the socket; `None` if the socket belongs to the service.
     pub other: Option<ForeignProcess>,
 }
 
-/// Program that does not belong to the service.
+/// Process that does not belong to the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForeignProcess {
     /// Process that the daemon has found.
     Found {
-        /// Name of its program.
+        /// Name of its executable.
         name: String,
-        /// Id of the process.
         process: u32,
-        /// Service of systemd that it belongs to.
+        /// The systemd unit that it belongs to.
         unit: Option<String>,
     },
-    /// Process that the daemon may not look at.
+    /// Process that the daemon is not permitted to inspect.
     Hidden,
 }
 
 impl ForeignProcess {
-    /// Returns the value of `port_owner` that declares this program.
+    /// Returns the value of `port_owner` that would allow this process.
     pub fn port_owner_value(&self) -> &str {
         match self {
             Self::Found { name, .. } => name,
@@ -64,45 +64,47 @@ impl fmt::Display for ForeignProcess {
 /// State of the check for one process of a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PortCheck {
-    /// No probe counts while another program has the port.
+    /// No probe counts while another process has the port.
     Required,
-    /// As `Required`, and another program had the port at the last look.
+    /// Like `Required`, and another process had the port at the last check.
     Taken,
-    /// Another program on the port is a warning. The service may be serving through that program, and must not leave its balancers.
+    /// Another process on the port only causes a warning. The service may be serving through that
+    /// process, and must not leave its balancers.
     WarnOnly,
     /// The owner of the port is known.
     #[default]
     Done,
 }
 
-/// Consequence of a look at the port for a probe that has passed.
+/// What the port check means for a probe that has passed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PortCheckResult {
     /// The probe counts.
     Passed,
-    /// The probe counts, and people are told this.
+    /// The probe counts, but the admin gets this warning.
     Warned(String),
     /// The probe has failed for this reason.
     Failed(String),
 }
 
 impl PortCheck {
-    /// Returns whether the next probe that passes needs a look at the port.
+    /// Returns whether the port must be checked after the next successful probe.
     pub fn is_due(self) -> bool {
         self != Self::Done
     }
 
-    /// Returns whether a probe fails if another program may have answered it.
+    /// Returns whether a probe fails if another process may have answered it.
     pub fn is_required(self) -> bool {
         matches!(self, Self::Required | Self::Taken)
     }
 
-    /// Judges the listeners on the port. `declared` is the group's `port_owner`.
+    /// Evaluates the listeners on the port. `declared` is the group's `port_owner`.
     pub fn evaluate(&mut self, listeners: &[Listener], declared: Option<&str>) -> PortCheckResult {
         let foreign = foreign_listener(listeners, declared)
             .filter(|_| self.is_due() && !mutant::active(Mutant::ForeignPortBelieved));
         let Some((address, process)) = foreign else {
-            // The look comes after the probe, and people are told to stop the other program.
+            // The check runs after the probe, and the admin was asked to stop the other process. So
+            // that process may have answered and then exited.
             if *self == Self::Taken && listeners.is_empty() {
                 *self = Self::Required;
                 return PortCheckResult::Failed(
@@ -130,7 +132,7 @@ impl PortCheck {
     }
 }
 
-/// Returns a program that gets requests which are meant for the service.
+/// Returns another process that gets requests meant for the service, with its address.
 pub fn foreign_listener<'a>(
     listeners: &'a [Listener],
     declared: Option<&str>,
@@ -142,7 +144,8 @@ pub fn foreign_listener<'a>(
             .is_none_or(|process| declared.is_some_and(|name| process.matches_name(name)))
     };
     let (rightful, others): (Vec<_>, Vec<_>) = listeners.iter().partition(is_rightful);
-    // Two services may use one port at two addresses. At the same address, the kernel divides the connections between them.
+    // Two services may use one port at two addresses. At the same address, the kernel divides the
+    // connections between them.
     let competes = |other: &&Listener| {
         rightful.is_empty() || rightful.iter().any(|it| it.address == other.address)
     };

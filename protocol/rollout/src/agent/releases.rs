@@ -1,10 +1,12 @@
-//! Transfer of releases to this node's disk: header, manifest, chunks, seal.
+//! Fetches releases to this node's disk: first the manifest, then the chunks. A release is staged
+//! once it is complete, verified and synced.
 //!
 //! ```text
 //! Fetching manifest → Preparing → Fetching content → Sealing → Staged
 //!                        ↑──────── a check finds damage ────────┘
 //! ```
-//! A failed transfer starts again after a pause. Chunks on disk are found again by hashing, so little is fetched twice.
+//! A failed transfer restarts after a delay. Chunks on disk are recognized by their hashes, so
+//! little is fetched twice.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -28,8 +30,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Releases that a node may fetch or store. More are refused until some are dropped.
 const RELEASES_MAX: usize = 64;
 
-/// Priority of manifests in the swarm. They go before all content, because the chunks of a release are unknown
-/// without its manifest.
+/// Priority of manifests in the swarm. They go before all content, because the chunks of a release
+/// are unknown without its manifest.
 const MANIFEST_PRIORITY: u8 = 1;
 
 /// Maximum length of a transfer error, in bytes.
@@ -38,26 +40,17 @@ const ERROR_BYTES_MAX: usize = 256;
 /// Commands for the store. Each is answered by a [`StoreEvent`], unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreCommand {
-    /// Reserve space for the chunks of the manifest. Not answered, unless the release is staged with other signatures: then it gets
-    /// these, and is `Present`.
-    Begin {
-        /// Release to fetch.
-        header: SignedHeader,
-    },
-    /// Read and verify the manifest, whose chunks are all on disk. Create the tree, and find chunks from an earlier
-    /// attempt or older releases.
-    Prepare {
-        /// Release to prepare.
-        release: ReleaseId,
-    },
+    /// Reserve space for the chunks of the manifest. There is no response, unless the release is
+    /// already staged with other signatures. In that case the store replaces them and responds with
+    /// `Present`.
+    Begin { header: SignedHeader },
+    /// Read and verify the manifest, whose chunks are all on disk. Create the tree, and find chunks
+    /// from an earlier attempt or older releases.
+    Prepare { release: ReleaseId },
     /// Sync the whole tree and move it to its final place.
-    Seal {
-        /// Release to seal.
-        release: ReleaseId,
-    },
+    Seal { release: ReleaseId },
     /// Compare the files of a staged release with its manifest.
     Check {
-        /// Release to check.
         release: ReleaseId,
         /// Files to read.
         scope: CheckScope,
@@ -76,22 +69,21 @@ pub enum StoreCommand {
 pub enum CheckScope {
     /// Every file.
     All,
-    /// All but those that were hashed before, and that the file system shows unchanged since.
+    /// Skip files that were hashed before and that are unchanged according to the file system.
     Unverified,
 }
 
-/// Events of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreEvent {
-    /// Releases that were staged when the daemon started. This event comes first and lists all: with a partial list,
-    /// the agent would drop the rest.
+    /// Releases that were staged when the daemon started. This event comes first and lists all:
+    /// with a partial list, the agent would drop the rest.
     Loaded {
         /// Headers, and the contents of the manifests.
         staged: Vec<(SignedHeader, ManifestContents)>,
     },
-    /// A release that is being seeded here can be sent already, while its copy is synced. `Present` or `Failed` follows.
+    /// A release that is being seeded here can already be served, while its copy is still being
+    /// synced. `Present` or `Failed` follows.
     Offered {
-        /// Header of the release.
         header: SignedHeader,
         /// Contents of its manifest.
         contents: ManifestContents,
@@ -100,14 +92,12 @@ pub enum StoreEvent {
     Present {
         /// Header of the release.
         header: SignedHeader,
-        /// Contents of its manifest.
         contents: ManifestContents,
         /// Whether it was seeded on this node, so that the mesh gets it from here.
         origin: bool,
     },
     /// The directory tree exists.
     Prepared {
-        /// Release that was prepared.
         release: ReleaseId,
         /// Contents of its manifest.
         contents: ManifestContents,
@@ -115,18 +105,14 @@ pub enum StoreEvent {
         have: Bitmap,
     },
     /// The release is whole, verified and synced.
-    Sealed {
-        /// Release that was sealed.
-        release: ReleaseId,
-    },
+    Sealed { release: ReleaseId },
     /// A check has ended.
     Checked {
-        /// Release that was checked.
         release: ReleaseId,
         /// Description of the files that differ from the manifest, if any do.
         damage: Option<String>,
     },
-    /// The scrub in the background has found a file whose content has changed by itself.
+    /// The background scrub has found a silently corrupted file.
     Corrupt {
         /// Release with that file.
         release: ReleaseId,
@@ -142,17 +128,12 @@ pub enum StoreEvent {
         release: ReleaseId,
         /// Missing bytes, as far as known.
         missing: u64,
-        /// Needed and free space, in words.
+        /// Message that states the required and the free space.
         reason: String,
     },
     /// A step failed.
-    Failed {
-        /// Release of the failed step.
-        release: ReleaseId,
-        /// Cause.
-        reason: String,
-    },
-    /// News of chunks that have no release yet.
+    Failed { release: ReleaseId, reason: String },
+    /// Event about chunks that have no release yet.
     Portion(PortionEvent),
 }
 
@@ -169,10 +150,8 @@ pub struct ManifestContents {
     pub service: Option<ServiceSpec>,
 }
 
-/// Outputs of a [`ReleaseManager`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReleaseOutput {
-    /// Command for the store.
     Store(StoreCommand),
     /// Object for the swarm to fetch or serve.
     Want(WantedObject),
@@ -191,9 +170,10 @@ enum StagingStep {
     /// The release is being seeded here, and others get it already.
     Offered,
     Staged,
-    /// The release is staged, and nothing starts from it until the result is there.
+    /// The release is staged, but nothing may start from it until the check has finished.
     Checking {
-        /// Check that was asked for meanwhile. The running one may have passed a file before it was changed.
+        /// Check that was requested meanwhile. The running check may have read a file before it
+        /// changed.
         next: Option<CheckScope>,
     },
     Failed {
@@ -216,11 +196,11 @@ struct LocalRelease {
     step: StagingStep,
     /// Damage that the last check has found. It is repaired if the release is staged.
     damage: Option<String>,
-    /// Error of the last attempt, until a later one has got further. A retry on a slow disk would otherwise look like progress.
+    /// Error of the last attempt, until a later one has got further. A retry on a slow disk would
+    /// otherwise look like progress.
     failure: Option<String>,
 }
 
-/// Manager of the releases on one node.
 #[derive(Debug)]
 pub struct ReleaseManager {
     mesh: MeshId,
@@ -231,8 +211,8 @@ pub struct ReleaseManager {
 }
 
 impl ReleaseManager {
-    /// Creates a manager that accepts only releases signed by a publisher of `mesh`, whatever the replicated state
-    /// says. No other release is ever fetched, staged or started.
+    /// Creates a manager that accepts only releases signed by a publisher of `mesh`, whatever the
+    /// replicated state says. No other release is ever fetched, staged or started.
     pub fn new(mesh: MeshId) -> Self {
         Self {
             mesh,
@@ -243,7 +223,8 @@ impl ReleaseManager {
     }
 
     fn verify(&self, signed: &SignedHeader) -> Option<Header> {
-        // The log refuses releases of revoked keys. What runs already must be able to start again.
+        // Revocations are ignored here. The log refuses new releases from revoked keys, and a
+        // release that already runs must be able to start again.
         let known = KnownCredentials::default();
         baton_release::trust::release::verify(signed, self.mesh, &known)
             .ok()
@@ -272,7 +253,8 @@ impl ReleaseManager {
         self.start_fetch(id);
     }
 
-    /// Gives a release on the disk the signature that it lacks. The store does that when it is to fetch a release that it has.
+    /// Gives an unsigned release on disk its signature. Fetching does that: the store updates the
+    /// signatures of a release that it already has.
     pub fn update_signature(&mut self, signed: &SignedHeader) {
         if self.unsigned.contains(&signed.id()) {
             self.fetch(signed);
@@ -325,7 +307,6 @@ impl ReleaseManager {
         self.outputs.push_back(ReleaseOutput::Store(command));
     }
 
-    /// Handles an event of the store.
     pub fn on_store_event(&mut self, now: Instant, event: StoreEvent) {
         match event {
             StoreEvent::Loaded { staged } => {
@@ -388,7 +369,8 @@ impl ReleaseManager {
             return self.check(release, scope);
         }
         if damage.is_some() {
-            // The manifest is not fetched first: nodes with different damage must go on serving it, to repair each other.
+            // The manifest is not fetched first: nodes with different damage must go on serving it,
+            // to repair each other.
             (local.step, local.damage) = (StagingStep::Preparing, damage);
             let header = local.signed.clone();
             let commands = [StoreCommand::Begin { header }, StoreCommand::Prepare { release }];
@@ -397,7 +379,8 @@ impl ReleaseManager {
         self.outputs.push_back(ReleaseOutput::Changed(release));
     }
 
-    /// Records a release of which every chunk is here, and sends it to others. Returns false if it lacks a signature of this mesh.
+    /// Records a release whose chunks are all on disk, and serves it to other nodes. Returns false
+    /// if it has no signature of this mesh.
     fn serve(
         &mut self,
         signed: &SignedHeader,
@@ -420,7 +403,7 @@ impl ReleaseManager {
             failure: None,
         };
         let earlier = self.releases.insert(id, local);
-        // A second request would begin the first pass anew.
+        // A second `Want` would restart the swarm's first pass over the chunks.
         if !earlier.is_some_and(|it| matches!(it.step, StagingStep::Offered)) {
             for (part, chunks) in parts {
                 let all = Bitmap::full(count(&chunks));
@@ -439,13 +422,14 @@ impl ReleaseManager {
         self.unsigned.remove(&id);
         self.outputs.push_back(ReleaseOutput::Changed(id));
         if origin {
-            // The store keeps a seeded release until `Retain` first names it, and then only while it is named.
+            // The store keeps a seeded release until `Retain` first names it, and then only while
+            // it is named.
             self.retain_known();
         }
     }
 
-    /// Requests a release's missing chunks as if for the first time. After a long stall, the neighbors may have wrong
-    /// information about this node.
+    /// Requests a release's missing chunks as if for the first time. After a long stall, the
+    /// neighbors may have wrong information about this node.
     pub fn request_again(&mut self, release: ReleaseId) {
         let fetching = |local: &&LocalRelease| matches!(local.step, StagingStep::FetchingContent);
         if self.releases.get(&release).filter(fetching).is_some() {
@@ -491,7 +475,6 @@ impl ReleaseManager {
         self.releases.values().map(again_at).fold(None, earliest)
     }
 
-    /// Returns the next output.
     pub fn poll_output(&mut self) -> Option<ReleaseOutput> {
         self.outputs.pop_front()
     }
@@ -530,7 +513,6 @@ impl ReleaseManager {
         self.damage(release).is_some() && !self.is_staged(release)
     }
 
-    /// Returns the staged releases.
     pub fn staged(&self) -> impl Iterator<Item = ReleaseId> {
         self.releases.iter().filter(|(_, local)| local.step.is_staged()).map(|(id, _)| *id)
     }
@@ -565,7 +547,8 @@ impl ReleaseManager {
         self.releases.values().map(|local| (&local.signed, &local.header))
     }
 
-    /// Returns the name of the service that a release is for, if this node has the release or fetches it.
+    /// Returns the name of the service that a release is for, if this node has the release or
+    /// fetches it.
     pub fn service_name(&self, release: ReleaseId) -> Option<&ServiceName> {
         self.releases.get(&release).map(|local| &local.header.service)
     }

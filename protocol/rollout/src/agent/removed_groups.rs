@@ -1,6 +1,8 @@
-//! Groups that were removed while this server was in them. The server stops their services, and then tells the log.
+//! Cleanup of groups that were removed while this server was a member. The server stops their
+//! services, and then records that in the log.
 //!
-//! The log names the server until then, so a daemon that is killed in between begins again.
+//! Until then the log lists the server as not cleared, so a daemon that is killed in between starts
+//! over.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +10,17 @@ use crate::agent::controller::timing::REPEAT_INTERVAL;
 use baton_base::id::GroupName;
 use baton_base::time::Instant;
 
-/// Remains of the service of a removed group.
+/// What is left of a removed group's service after the cleanup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceRemains {
     /// Nothing runs, so the releases may go.
     Nothing,
-    /// An adopted unit runs on, and needs its release.
+    /// An adopted unit keeps running, and needs its release.
     AdoptedUnit,
 }
 
-/// Progress of each removal: the time at which the log is told next, once the service is cleared.
+/// For each removed group, when to next report its cleanup to the log; `None` until the service is
+/// cleared.
 #[derive(Debug, Default)]
 pub(super) struct RemovedGroups(BTreeMap<GroupName, Option<Instant>>);
 
@@ -35,7 +38,7 @@ impl RemovedGroups {
         self.0.entry(name).and_modify(|report_at| *report_at = Some(now));
     }
 
-    /// Returns the groups of which the log is to be told now.
+    /// Returns the groups to report as cleared now, and schedules the next repetition.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<GroupName> {
         let due = self.0.iter_mut().filter(|(_, report_at)| report_at.is_some_and(|at| at <= now));
         let reschedule = |(name, report_at): (&GroupName, &mut Option<Instant>)| {

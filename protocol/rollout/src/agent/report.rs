@@ -1,4 +1,8 @@
-//! Report of a node about its services: the evidence on which the leader grants permits.
+//! The health report that a node sends to the leader. The leader grants permits on the basis of
+//! these reports.
+//!
+//! The leader requests reports in numbered rounds. A report names the last round that the node has
+//! seen, which tells the leader how old the report is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +21,11 @@ use crate::slot::Slot;
 use baton_base::codec::Field;
 use baton_base::id::{GroupName, Incarnation, PermitId, ReleaseId, RevisionId, RolloutId, Round};
 
-/// Answer to the leader's question. Also sent unasked when something changes.
+/// Response to the leader's request. A node also sends it unprompted when something changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthReport {
-    /// Last round in which a leader asked this node. The evidence is aged from the start of that round.
+    /// Last round in which a leader requested a report. The report's age counts from the start of
+    /// that round.
     pub round: Round,
     /// Current incarnation of the node.
     pub incarnation: Incarnation,
@@ -32,28 +37,30 @@ pub struct HealthReport {
     pub troubles: BTreeMap<ReleaseId, String>,
     /// Status of the node's service in each of its groups.
     pub services: BTreeMap<GroupName, ServiceReport>,
-    /// Open permit for maintenance under which nobody uses the node's services any more, so that the work may begin.
+    /// Open maintenance permit under which all services of the node are out of use, so that the
+    /// work may begin.
     pub out_under: Option<PermitId>,
     /// Latest reading of the local balancer, for each group that the node watches.
     pub balancers: BTreeMap<GroupName, BalancerReading>,
     /// Readings of the gates that the node can measure.
     pub gates: GateReadings,
-    /// Releases whose files the node is linking, syncing or checking. Its share in `fetching` stands still meanwhile.
+    /// Releases whose files the node is linking, syncing or checking. Its share in `fetching`
+    /// stands still meanwhile.
     #[serde(with = "Field::<4>")]
     pub awaits_disk: BTreeSet<ReleaseId>,
-    /// Lines in the configuration of the local balancer that work against baton.
+    /// Warnings about the configuration of the local balancer.
     #[serde(with = "Field::<5>")]
     pub remarks: BTreeMap<GroupName, Vec<BalancerConfigWarning>>,
-    /// Site that this balancer has in front of each group that it reaches by HTTP.
+    /// The local balancer's site for each group that it reaches by HTTP.
     #[serde(with = "Field::<5>")]
     pub sites: BTreeMap<GroupName, BalancerSite>,
-    /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
+    /// Groups whose local nginx site is still the one that baton 0.5 set up.
     #[serde(with = "Field::<6>")]
     pub old_sites: BTreeSet<GroupName>,
-    /// Visits of real sites that the leader has just ordered.
+    /// Visits of real sites that the leader has recently requested.
     #[serde(with = "Field::<6>")]
     pub site_visits: BTreeMap<GroupName, SiteVisitResult>,
-    /// Orders under which no forbidden worker runs here any more.
+    /// Worker limits that this node has fully applied: no worker that they forbid still runs.
     #[serde(with = "Field::<6>")]
     pub workers: WorkerLimitsByGroup,
     /// Sites that this balancer has closed, each with its maintenance.
@@ -113,7 +120,8 @@ impl HealthReport {
         }
     }
 
-    /// Whether `other` has the same evidence for granting and beginning permits. Any change is reported at once.
+    /// Whether `other` agrees in everything that matters for granting and beginning permits. A
+    /// change in these fields is reported at once.
     pub fn is_equivalent(&self, other: &Self) -> bool {
         self.services == other.services
             && self.staged == other.staged
@@ -136,13 +144,14 @@ pub struct ServiceReport {
     pub condition: ServiceCondition,
     /// Slot of that release.
     pub slot: Slot,
-    /// Instance in the other slot.
+    /// Second instance, in the other slot.
     pub spare: Option<SpareReport>,
-    /// Memory, if there is too little of it for a second instance.
+    /// Set if there is too little memory for a second instance.
     pub shortage: Option<MemoryShortage>,
     /// Reason why a worker of the service does not run.
     pub worker_failure: Option<String>,
-    /// Release whose static files the service has got, too, or the error at that.
+    /// Release whose static files were also made available to the service, with the result of that
+    /// step.
     pub assets: Option<(ReleaseId, Result<(), String>)>,
     /// Kind of the failure, if the service is meant to run and does not pass its probe.
     #[serde(with = "Field::<4>")]
@@ -150,7 +159,7 @@ pub struct ServiceReport {
     /// Crashes since the daemon has started.
     #[serde(with = "Field::<4>")]
     pub crashes: Option<CrashReport>,
-    /// Warning that another program has the port of the service.
+    /// Warning that another process has the service's port.
     #[serde(with = "Field::<4>")]
     pub foreign_port: Option<String>,
     /// Notes on users' files, with the rollout in which they were made.
@@ -159,19 +168,17 @@ pub struct ServiceReport {
     /// Whether a `baton unadopt` has been interrupted.
     #[serde(with = "Field::<4>")]
     pub is_half_given_back: bool,
-    /// Facts about the files of the service.
     #[serde(with = "Field::<4>")]
     pub files: FilesReport,
     /// Whether hooks take the server out of its balancers.
     #[serde(with = "Field::<4>")]
     pub has_hooks: bool,
-    /// Facts about the group's settings on this server.
     #[serde(with = "Field::<4>")]
     pub settings: SettingsReport,
-    /// Facts from the visits of the service.
     #[serde(with = "Field::<5>")]
     pub visit: VisitReport,
-    /// Whether the only balancer that is known checks the whole server, and so could not tell two slots apart.
+    /// Whether the only known balancer checks the server as a whole, and so cannot tell two slots
+    /// apart.
     #[serde(with = "Field::<5>")]
     pub is_checked_as_whole: bool,
 }
@@ -181,28 +188,31 @@ pub struct ServiceReport {
 pub struct SettingsReport {
     /// Revision with which the service was last started.
     pub revision: RevisionId,
-    /// The first few names for which the server has values of its own.
+    /// The first few settings that this server overrides.
     pub overrides: Vec<String>,
 }
 
-/// Names of overridden settings that a service reports.
+/// Maximum number of overridden settings that a service reports.
 pub const OVERRIDES_MAX: usize = 20;
 
 /// Facts about the files of a service: those of its releases, and those of its users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilesReport {
-    /// Whether the release under way, or else the installed one, has no process that answers requests.
+    /// Whether the release being rolled out, or else the installed one, has no process that serves
+    /// requests.
     pub has_no_process: bool,
-    /// Release under way, if the server would go to it by a switch of files, which takes nothing out of service.
+    /// Release being rolled out, if the server can move to it by switching files, which takes
+    /// nothing out of service.
     pub switches_to: Option<ReleaseId>,
     /// The first few paths of `persist`, databases first.
     pub persist: Vec<String>,
 }
 
-/// Notes that a service reports for one rollout. Its daemon's log has all of them.
+/// Maximum number of notes that a service reports for one rollout. The daemon's log has all of
+/// them.
 pub const NOTES_MAX: usize = 6;
 
-/// Way in which a service fails its probe.
+/// How badly a service fails its probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureExtent {
     /// The process was ready and still accepts connections, so it may serve some pages.
@@ -211,7 +221,7 @@ pub enum FailureExtent {
     Wholly,
 }
 
-/// Ends of a service's processes that nobody has asked for.
+/// Unexpected exits of a service's processes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CrashReport {
     /// Number of the crashes.
@@ -264,7 +274,8 @@ pub struct SpareReport {
     pub release: ReleaseId,
     /// Readiness of the instance to take over.
     pub condition: ServiceCondition,
-    /// Whether the balancers may not have been told yet to send nothing to the instance.
+    /// Whether the balancers may still send to the instance, because they may not have been told to
+    /// stop yet.
     pub in_use: bool,
 }
 
@@ -277,7 +288,7 @@ pub struct MemoryShortage {
     pub available_mib: u64,
 }
 
-/// Availability of a service. Only [`ServiceCondition::Available`] is proof.
+/// Availability of a service. Only [`ServiceCondition::Available`] proves that it serves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceCondition {
     /// Ready for `min_healthy` without a restart, and not being taken out of service.
@@ -294,25 +305,27 @@ pub enum ServiceCondition {
         /// Name of the step.
         step: String,
     },
-    /// The process is gone and no longer restarted: only a permit or an operator brings it back. A repair may be
-    /// granted on this evidence.
+    /// The process is gone and is not restarted automatically: only a permit or an admin brings it
+    /// back. The leader may grant a repair on this report.
     Dead {
         /// Last observed problem.
         reason: String,
     },
     /// Ready, but for less than `min_healthy`.
     Settling,
-    /// Not probed since the process or the daemon started. This proves nothing, and justifies no repair.
+    /// Not probed since the process or the daemon started. This proves nothing, and justifies no
+    /// repair.
     Unseen,
-    /// Ready for `min_healthy` under a permit, but not every balancer is seen to send. The permit stays open until they
-    /// all do.
+    /// Ready for `min_healthy` under a permit, but not every balancer is seen to send. The permit
+    /// stays open until they all do.
     AwaitsBalancer,
-    /// Stopped by a person, and only a person starts it again. No permit is granted to such a member.
+    /// Stopped by an admin, and only an admin starts it again. Such a member gets no permit.
     SwitchedOff {
         /// How to start it again.
         reason: String,
     },
-    /// Being taken out of use for maintenance, and still getting new requests after its `drain.timeout`.
+    /// Being taken out of use for maintenance, and still getting new requests after its
+    /// `drain.timeout`.
     Undrained {
         /// Description of what still uses the service.
         obstacle: String,
@@ -326,8 +339,8 @@ pub fn describe_left_open(count: u32) -> String {
 }
 
 impl ServiceCondition {
-    /// Returns a step after a drain that has left this many connections open. The number is part of the text, because every
-    /// released daemon must be able to read the report.
+    /// Returns a `Moving` condition after a drain that left `left_open` connections open. The
+    /// number is part of the text, because every released daemon must be able to read the report.
     pub fn moving(step: &str, left_open: u32) -> Self {
         let step = match left_open {
             0 => step.to_owned(),
@@ -366,7 +379,7 @@ impl ServiceCondition {
         }
     }
 
-    /// Returns words that complete the sentence "The service is".
+    /// Returns text that completes the sentence "The service is".
     pub fn describe(&self) -> String {
         match self {
             Self::Absent => "without an installed release".to_owned(),

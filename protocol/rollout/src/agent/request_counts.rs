@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use baton_base::codec::Field;
 
-/// Milliseconds from which an answer is slow.
+/// A response that takes at least this long counts as slow.
 const SLOW_THRESHOLD_MS: u64 = 1_000;
 
 /// Units of [`Details::log_time`] for each doubling of a time.
@@ -79,14 +79,14 @@ impl RequestCount {
         Self { served, failed, refused: 0, details }
     }
 
-    /// Returns the geometric mean of the times until the answers began, which a few long polls hardly move.
+    /// Returns the geometric mean of the times to first byte. Unlike the average, it is hardly
+    /// affected by a few long polls.
     pub fn typical_milliseconds(self) -> Option<u64> {
         let steps = self.details.log_time as f64 / self.served.max(1) as f64;
         let time = (steps / STEPS_PER_DOUBLING).exp2() - 1.0;
         (self.served > 0 && self.details.log_time > 0).then_some(time.round() as u64)
     }
 
-    /// Returns the number of all requests.
     pub fn total(self) -> u64 {
         self.served.saturating_add(self.failed)
     }
@@ -96,7 +96,7 @@ impl RequestCount {
         self.failed as f64 / self.total().max(1) as f64
     }
 
-    /// Returns the requests that `part` does not contain; `None` if it is no part of these, as after a reset of a counter.
+    /// Subtracts `part`. Returns `None` if any of its counts is larger, as after a counter reset.
     pub fn checked_sub(self, part: Self) -> Option<Self> {
         let served = self.served.checked_sub(part.served)?;
         let refused = self.refused.checked_sub(part.refused)?;

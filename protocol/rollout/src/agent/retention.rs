@@ -1,8 +1,9 @@
-//! Choice of the releases that a node keeps on disk besides those that it needs.
+//! Chooses which releases a node keeps on disk in addition to those that it needs.
 //!
-//! A node needs the releases that its groups run, roll out or may roll back to. It also keeps those that an operator
-//! may still ask for: releases that no rollout has brought yet, and the last ones in service. If the disk is too small,
-//! these are deleted one by one, failed ones first.
+//! A node needs the releases that its groups run, roll out or may roll back to. It also keeps
+//! optional releases that an admin may still ask for: those that were not rolled out yet, and those
+//! that were in service last. If the disk is too small, optional releases are deleted one by one,
+//! failed ones first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId, Sequence, ServiceName};
 use baton_release::header::Header;
 
-/// Releases per service that are fetched or kept before a rollout brings them.
+/// Maximum number of releases per service that are fetched or kept before they are rolled out.
 const PREFETCH_MAX: usize = 3;
 
 /// Releases that one group has had, according to the log.
@@ -20,16 +21,16 @@ const PREFETCH_MAX: usize = 3;
 pub struct ReleaseHistory {
     /// Service whose releases the group runs.
     pub service: ServiceName,
-    /// Highest sequence that a rollout completed. No older release can be rolled out for the first time.
+    /// Highest sequence that a rollout completed. No older release can be rolled out for the first
+    /// time.
     pub sequence: Option<Sequence>,
-    /// Releases that the group may go back to, the latest first.
+    /// Releases that the group may roll back to, newest first.
     pub rollback_targets: Vec<ReleaseId>,
     /// Releases whose rollouts were rolled back.
     pub failed: BTreeSet<ReleaseId>,
 }
 
 impl ReleaseHistory {
-    /// Returns the history of `group`, which runs releases of `service`.
     pub fn for_group(group: &Group, service: ServiceName) -> Self {
         let is_rolled_back =
             |rollout: &&Rollout| matches!(rollout.phase, RolloutPhase::RolledBack { .. });
@@ -42,7 +43,7 @@ impl ReleaseHistory {
         }
     }
 
-    /// Whether a rollout can still bring this release to the group for the first time.
+    /// Whether this release can still be rolled out to the group for the first time.
     fn can_roll_out(&self, header: &Header) -> bool {
         self.service == header.service && self.sequence.is_none_or(|last| header.sequence > last)
     }

@@ -1,4 +1,6 @@
-//! Requests by their route: a method, and a path with its ids folded. Any client chooses these, so they are bounded and made harmless.
+//! Request counts per route. A route is an HTTP method and a path whose ids are replaced by `:id`.
+//!
+//! Any client can choose paths, so routes are sanitized, and limited in length and number.
 
 use core::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -7,41 +9,40 @@ use serde::{Deserialize, Serialize};
 
 use baton_spec::route::{METHODS, normalize_path};
 
-/// Bytes of a route.
 pub const ROUTE_BYTES_MAX: usize = 110;
 
-/// Routes in a table. When it is full, the least used quarter is forgotten.
+/// Maximum number of routes in a table. A full table evicts its least used quarter.
 const ROUTES_MAX: usize = 1_024;
 
-/// Counts with a route in one reading of a balancer, for all its servers together, and at least for each.
+/// Maximum number of route counts in one balancer reading, shared among its servers. Each server
+/// gets at least `COUNTS_PER_SERVER_MIN`.
 const COUNTS_MAX: usize = 512;
 const COUNTS_PER_SERVER_MIN: usize = 16;
 
-/// End of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RequestOutcome {
     /// The status was below 400.
     Served,
-    /// The answer was a redirect that sets a cookie.
+    /// The response was a redirect that sets a cookie.
     CookieRedirect,
-    /// The status was this one, from 400 on. A broken connection has 502.
+    /// The status was 400 or higher. A broken connection counts as 502.
     Error(u16),
     /// The client has given up after a second or more.
     Hung,
 }
 
-/// Requests of one route that have ended alike.
+/// Number of requests with the same route and outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteCount {
-    /// Route, such as `POST /orders/:id`; empty for all that a reading has no room for.
+    /// Route, such as `POST /orders/:id`. The empty route sums up all routes that do not fit into
+    /// the reading.
     pub route: String,
-    /// End of the requests.
     pub outcome: RequestOutcome,
-    /// Number of the requests.
     pub count: u32,
 }
 
-/// Returns the route of a method and a path as in `GET /orders/17`; an empty one if the text is no such request.
+/// Returns the route of a request such as `GET /orders/17`, or an empty string if the text has
+/// another form.
 pub fn normalize(request: &str) -> String {
     let known = request
         .split_once(' ')
@@ -53,7 +54,8 @@ pub fn normalize(request: &str) -> String {
     route
 }
 
-/// Bounded map of routes, in which paths that fail or come once cannot crowd out those that work again and again.
+/// Bounded map of routes. Routes that fail or occur only once cannot evict routes that succeed
+/// repeatedly.
 #[derive(Debug, Default)]
 pub struct RouteTable<V>(BTreeMap<String, (u32, V)>);
 
@@ -80,7 +82,6 @@ impl<V: Default> RouteTable<V> {
         self.0.get(route).map_or(0, |(uses, _)| *uses)
     }
 
-    /// Returns all routes.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &V)> {
         self.0.iter().map(|(route, (_, value))| (route.as_str(), value))
     }
@@ -90,7 +91,8 @@ impl<V: Default> RouteTable<V> {
         self.0.retain(|_, (_, value)| stays(value));
     }
 
-    /// Returns the requests of one among `servers` as a reading can carry them.
+    /// Turns one server's finished requests into route counts that fit into a reading with this
+    /// many `servers`.
     pub fn summarize(
         &mut self,
         ended: BTreeMap<(String, RequestOutcome), u32>,
@@ -121,7 +123,8 @@ impl<V: Default> RouteTable<V> {
     }
 }
 
-/// Routes that change something weigh more, because they are rare beside the pages of a large site.
+/// Routes with write methods weigh more, because they are rare compared to the pages of a large
+/// site.
 fn rank(route: &str, uses: u32) -> Reverse<u32> {
     let is_write = uses > 1 && METHODS.iter().skip(3).any(|method| route.starts_with(method));
     Reverse(uses.saturating_mul(if is_write { 8 } else { 1 }))

@@ -1,4 +1,7 @@
-//! Servers that the balancer beside this node is to have for a group (rule Listing of `docs/safety.md`).
+//! Computes a group's server list for the balancer on this node (rule Listing of `docs/safety.md`).
+//!
+//! A member gets into the list only if it was admitted to the group, uses the group's ports, and
+//! has proved its key at its address. Changes are batched, because each one costs a reload.
 
 use core::net::IpAddr;
 use core::time::Duration;
@@ -16,25 +19,24 @@ use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
 use baton_mesh::membership::NodeAddress;
 
-/// Time for which the wanted list must stay the same, so that servers which come together cost one reload.
+/// How long the desired list must stay unchanged, so that servers that join together cost one
+/// reload.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(2);
 
-/// Longest wait for that calm.
+/// Longest wait for the desired list to stop changing.
 const DEBOUNCE_DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// Pauses before a change that has failed is tried again.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(3600));
 
-/// Member of the group, as the log has it.
+/// Member of the group that may belong in the server list, as the log describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListCandidate {
-    /// Id of the member.
     pub node: NodeId,
-    /// Name of the member.
     pub name: NodeName,
     /// Addresses that the member has announced.
     pub announced: Vec<NodeAddress>,
-    /// The one of them that the list is to have. At first, that is the one which it has, or else the first.
+    /// The announced address to put in the list. Initially the one that is listed already, or else
+    /// the first.
     pub address: Option<NodeAddress>,
     /// Ports that the member has announced.
     pub ports: Ports,
@@ -47,33 +49,33 @@ pub struct ListCandidate {
 /// Server in the balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerListEntry {
-    /// Id of the member.
     pub node: NodeId,
     /// Host as the member has announced it.
     pub host: String,
     /// Address of that host, if it is known.
     pub ip: Option<IpAddr>,
-    /// Ports of the server.
     pub ports: Ports,
 }
 
 /// Servers in the balancer, by name.
 pub type ServerList = BTreeMap<NodeName, ServerListEntry>;
 
-/// Reason why a member does not get into the list as it is.
+/// Reason why a member cannot be added to the list, or its entry cannot be updated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServerListBlocker {
     /// The member has joined the group by its own configuration alone.
     NotAdmitted,
-    /// The member names a port that no server had when a person gave the list to this node.
+    /// The member announces a port that no server had when an admin handed the list over to this
+    /// node.
     OtherPort,
-    /// The member's key does not answer at its address.
+    /// The member has not proved its key at its address.
     Unproven,
 }
 
 impl ListCandidate {
-    /// Returns the members of a group; `None` if there is no such group. A server of `list` counts for as long as it is in the
-    /// mesh: after `baton unadopt`, it has left the group and still serves.
+    /// Returns the members of a group; `None` if there is no such group. A server of `list` counts
+    /// for as long as it is in the mesh: after `baton unadopt`, it has left the group and still
+    /// serves.
     pub fn all(cluster: &ClusterState, name: &GroupName, list: &ServerList) -> Option<Vec<Self>> {
         let group = cluster.groups().get(name)?;
         let stays = |entry: &&ServerListEntry| {
@@ -122,18 +124,17 @@ impl ListCandidate {
         Some(members.chain(former).map(addressed).collect())
     }
 
-    /// Returns the place of the announced address that a list has for the member.
+    /// Returns the index in `announced` of the address that `list` has for the member.
     pub fn listed_address_index(&self, list: &ServerList) -> Option<usize> {
         let entry = self.listed(list)?;
         self.announced.iter().position(|it| host_of(it.as_str()) == entry.host)
     }
 
-    /// Returns the host of the member's address.
     pub fn host(&self) -> Option<&str> {
         Some(host_of(self.address.as_ref()?.as_str()))
     }
 
-    /// Returns the entry of the member, with the address to which its host leads.
+    /// Returns the member's entry. `ip` is what its host resolves to.
     pub fn entry(&self, ip: Option<IpAddr>) -> Option<ServerListEntry> {
         Some(ServerListEntry {
             node: self.node,
@@ -154,8 +155,9 @@ pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Returns the ports with which a server may be listed: those that `--apply` has found, and those of a definition that names this `balancer`.
-/// An nginx that serves only its own server takes that one's ports.
+/// Returns the ports with which a server may be listed: those that `--apply` found, and those of a
+/// group definition that names this `balancer`. An nginx that serves only its local server uses
+/// that server's ports.
 pub fn allowed_ports(
     cluster: &ClusterState,
     balancer: NodeId,
@@ -194,8 +196,9 @@ pub fn allowed_ports(
     allowed
 }
 
-/// Returns the next list, and the members that are kept out of it or at their old address. `ports` are those of the group.
-/// `proven` has the address at which each member has just proved its key.
+/// Returns the next list, and the members that are kept out of it or at their old address. `ports`
+/// are the group's allowed ports. `proven` has the address at which each member has just proved its
+/// key.
 pub fn next_list(
     (list, ports): (&ServerList, &[Ports]),
     members: &[ListCandidate],
@@ -218,7 +221,8 @@ pub fn next_list(
         let new = member.entry(ip).filter(|_| ip.is_some() && blocker.is_none());
         next.extend(new.or_else(|| old.cloned()).map(|entry| (member.name.clone(), entry)));
     }
-    // A new machine may get the address of a dead one, whose line would then send users there under another name.
+    // A new machine may reuse the address of a dead one. The dead server's entry would then send
+    // users there under the wrong name.
     let endpoint = |entry: &ServerListEntry| Some((entry.ip?, entry.ports.service));
     let is_proven = |entry: &ServerListEntry| {
         entry.ip.is_some() && proven.get(&entry.node) == entry.ip.as_ref()
@@ -230,7 +234,8 @@ pub fn next_list(
     (if next.is_empty() { list.clone() } else { next }, blockers)
 }
 
-/// Timing of the changes of one list.
+/// Decides when to apply changes to one server list: it batches them, and backs off after a
+/// failure.
 #[derive(Debug, Default)]
 pub struct ListDebouncer(Option<PendingChange>);
 
@@ -243,7 +248,7 @@ struct PendingChange {
 }
 
 impl ListDebouncer {
-    /// Returns whether the list is to be changed from `current` to `next` now.
+    /// Returns whether to change the list from `current` to `next` now.
     pub fn is_due(&mut self, now: Instant, current: &ServerList, next: &ServerList) -> bool {
         let earlier = self.0.take().filter(|_| current != next);
         self.0 = match earlier {
@@ -297,7 +302,8 @@ mod tests {
             .collect()
     }
 
-    /// Returns what follows for the list of web1 and web2, if the last of `members` proves its key or not.
+    /// Computes the next list from a list of web1 and web2. `proves` says whether the last of
+    /// `members` proves its key.
     fn next(members: &[ListCandidate], proves: bool) -> (ServerList, Vec<ServerListBlocker>) {
         let proven = members.last().filter(|_| proves).map(|it| (it.node, ip(it)));
         let current = list(&[member(1, 1), member(2, 2)]);

@@ -1,4 +1,5 @@
-//! State of one service's process, and the policy for restarting it.
+//! State of a service's process, the events by which the runtime reports on it, and the policy for
+//! restarting it.
 
 use core::net::IpAddr;
 use core::time::Duration;
@@ -11,11 +12,11 @@ use baton_base::backoff::Backoff;
 use baton_base::id::{ReleaseId, RevisionId};
 use baton_base::time::Instant;
 
-/// Pauses before a service that ended by itself is restarted.
+/// Delays before restarting a service that exited unexpectedly.
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
-/// Consecutive restarts without getting ready after which a service is given up. With the pauses between them this
-/// takes half a minute, longer than a passing fault.
+/// Consecutive restarts without getting ready after which a service is given up. With the backoff
+/// this takes half a minute, which outlasts a transient fault.
 const RESTARTS_MAX: u32 = 5;
 
 /// Reason why a service has not passed its probe.
@@ -27,10 +28,11 @@ pub enum ProbeFailure {
     /// The machine is shutting down.
     #[error("{}", super::shutdown::REASON)]
     ShuttingDown,
-    /// The service gives no answer, or a bad one. The text may quote that answer.
+    /// The service gives no response, or a bad one. The text may quote the response.
     #[error("{0}")]
     Other(String),
-    /// The service answers as one does that wants another host name or scheme: with a redirect, 400, 403 or 421.
+    /// The service responds as if it expects another host name or scheme: with a redirect, 400, 403
+    /// or 421.
     #[error("{0}")]
     Rejected(String),
 }
@@ -41,12 +43,14 @@ impl From<String> for ProbeFailure {
     }
 }
 
-/// Shortest pause between two probes of a service that has just started, and the share of its time so far that the pause takes.
+/// While a service starts, the probe interval is its age divided by `STARTUP_PROBE_DIVISOR`, but at
+/// least this long.
 const STARTUP_PROBE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const STARTUP_PROBE_DIVISOR: u32 = 8;
 
-/// Returns the pause between two probes of a service that has not been ready since its start, `age` ago. It grows to the
-/// `interval` of the release, so that a start is noticed soon after its end, and a slow one gets few further probes.
+/// Returns the probe interval for a service that started `age` ago and has not been ready yet. The
+/// interval grows up to the release's `interval`, so that readiness is noticed quickly, and a slow
+/// start costs few extra probes.
 pub fn startup_probe_interval(age: Duration, interval: Duration) -> Duration {
     (age / STARTUP_PROBE_DIVISOR).max(STARTUP_PROBE_INTERVAL_MIN).min(interval)
 }
@@ -60,18 +64,10 @@ pub enum ServiceEvent {
         running: Option<ReleaseId>,
     },
     /// The process was started.
-    Started {
-        /// Release of the process.
-        release: ReleaseId,
-    },
+    Started { release: ReleaseId },
     /// The process could not be started.
-    StartFailed {
-        /// Release to start.
-        release: ReleaseId,
-        /// Cause.
-        reason: String,
-    },
-    /// The process ended, asked to or not.
+    StartFailed { release: ReleaseId, reason: String },
+    /// The process exited, whether or not it was asked to.
     Exited {
         /// Cause, with the last lines of output.
         reason: String,
@@ -80,7 +76,8 @@ pub enum ServiceEvent {
     Probed(Result<(), ProbeFailure>),
     /// Established connections to the service while it drains.
     Connections(Connections),
-    /// Names of the settings that the node has changed since the process was started; `None` if there are none.
+    /// Names of the settings that the node has changed since the process was started; `None` if
+    /// there are none.
     Outdated(Option<String>),
     /// Result of the hook that was started last; `Err` describes the problem.
     HookEnded(Result<(), String>),
@@ -89,20 +86,21 @@ pub enum ServiceEvent {
         /// Cause, with the last lines of output.
         reason: String,
     },
-    /// A person has stopped the service outside of baton.
+    /// An admin has stopped the service outside of baton.
     SwitchedOff {
         /// How to start it again.
         reason: String,
     },
     /// The slot is empty, as `Retire` has asked.
     Retired,
-    /// Result of a look at the memory; `None` if a second instance would fit.
+    /// Result of a memory check; `None` if a second instance would fit.
     Memory(Option<MemoryShortage>),
     /// Result of `ShareAssets` for this new release; `Err` describes the problem.
     AssetsShared(ReleaseId, Result<(), String>),
     /// State of the service's workers. This comes before each successful probe.
     Workers(WorkerState),
-    /// The process is stopping or has ended, and its supervisor may start it again. A person may have ordered that.
+    /// The process is stopping or has exited, and its supervisor may start it again. An admin may
+    /// have requested that.
     Ending {
         /// Cause, with the last lines of output.
         reason: String,
@@ -112,28 +110,31 @@ pub enum ServiceEvent {
         /// Cause, with the last lines of output.
         reason: String,
     },
-    /// Another program has the port of the running process, whose probes count nevertheless. The text names that program.
+    /// Another process has the port of the running service, whose probes count anyway. The text
+    /// names that process.
     ForeignPort(String),
     /// The server has moved or kept files of its users. The text says which, and where they are.
     Note(String),
     /// Whether a `baton unadopt` has been interrupted.
     HalfGivenBack(bool),
-    /// Revision of the settings with which the service was last started. This comes before `Found` and the result of a start.
+    /// Revision of the settings with which the service was last started. This comes before `Found`
+    /// and the result of a start.
     StartedWith(RevisionId),
-    /// Names of the group's settings for which this server has values of its own.
+    /// Names of the group's settings that this server overrides.
     Overrides(Vec<String>),
     /// Result of the visit with this number.
     Visited(u64, VisitResult),
-    /// The process listens only on this address, which no other machine can reach. This comes before its first successful probe.
+    /// The process listens only on this address, which no other machine can reach. This comes
+    /// before its first successful probe.
     ListensLocally(IpAddr),
-    /// Whether a balancer checks the health path of the whole server, and asks for no single slot.
+    /// Whether a balancer checks the health path of the whole server, rather than that of a single
+    /// slot.
     CheckedAsWhole(bool),
 }
 
 /// Count of the established connections to a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connections {
-    /// Number of connections.
     pub open: u32,
     /// Age of the newest of them, if that one was opened during the drain.
     pub newest: Option<Duration>,
@@ -152,7 +153,6 @@ pub enum WorkerState {
     Failed(String),
 }
 
-/// State of a service's process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum InstanceProcess {
     /// The runtime has not reported yet.
@@ -163,19 +163,15 @@ pub enum InstanceProcess {
         /// Cause, if it ended by itself.
         reason: Option<String>,
     },
-    /// A person has stopped the service, and only a person starts it again.
+    /// An admin has stopped the service, and only an admin starts it again.
     SwitchedOff {
         /// How to start it again.
         reason: String,
     },
     /// The runtime was asked to start the process.
-    Starting {
-        /// Release to start.
-        release: ReleaseId,
-    },
+    Starting { release: ReleaseId },
     /// The process runs.
     Running {
-        /// Release of the process.
         release: ReleaseId,
         /// Start of the current series of successful probes.
         ready_since: Option<Instant>,
@@ -187,7 +183,6 @@ pub enum InstanceProcess {
 }
 
 impl InstanceProcess {
-    /// Handles an event of the runtime.
     pub fn observe(&mut self, now: Instant, event: &ServiceEvent) {
         match event {
             ServiceEvent::Found { running: Some(release) } | ServiceEvent::Started { release } => {
@@ -244,8 +239,8 @@ impl InstanceProcess {
         }
     }
 
-    /// Withdraws readiness if the last probe is older than `max_age`: the machine may have slept, and the service with
-    /// it.
+    /// Clears the readiness if the last probe is older than `max_age`. The machine may have been
+    /// suspended, and the service with it.
     pub fn expire_readiness(&mut self, now: Instant, max_age: Duration) {
         if let Self::Running { ready_since, probed_at: looked_at, .. } = self
             && now.since(*looked_at) > max_age
@@ -285,7 +280,6 @@ impl InstanceProcess {
         )
     }
 
-    /// Describes why the service is not ready.
     pub fn unready_reason(&self) -> String {
         match self {
             Self::Unknown => "not looked at yet".to_owned(),
@@ -312,18 +306,17 @@ impl Default for RestartPolicy {
 }
 
 impl RestartPolicy {
-    /// Records that the service ended by itself at `now`.
+    /// Records an unexpected exit, and schedules the restart.
     pub fn record_exit(&mut self, now: Instant) {
         let pause = self.exits.fail();
         self.due = (!self.is_given_up()).then(|| now.after(pause));
     }
 
-    /// Whether the service has ended by itself since it was last ready.
+    /// Whether the service has exited unexpectedly since it was last ready.
     pub fn has_exited(&self) -> bool {
         self.exits.failures() > 0
     }
 
-    /// Whether the service was given up.
     pub fn is_given_up(&self) -> bool {
         self.exits.failures() > RESTARTS_MAX
     }
@@ -336,17 +329,16 @@ impl RestartPolicy {
         self.due = None;
     }
 
-    /// Returns when to restart the service.
     pub fn restart_at(&self) -> Option<Instant> {
         self.due
     }
 
-    /// Records that the service was restarted.
     pub fn record_start(&mut self) {
         self.due = None;
     }
 
-    /// Forgets earlier ends, because the service got ready, or an operator or a permit changed what runs.
+    /// Forgets earlier exits, because the service got ready, or an admin or a permit changed what
+    /// runs.
     pub fn reset(&mut self) {
         *self = Self::default();
     }

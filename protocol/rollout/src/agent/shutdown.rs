@@ -1,12 +1,13 @@
-//! Drain of one instance at the shutdown of its machine (rule Shutdown of `docs/safety.md`).
+//! Drains one instance when its machine shuts down (rule Shutdown of `docs/safety.md`).
 //!
 //! ```text
 //! Withdraw → RunHook → Wait → Count ⇄ Wait
 //!                               ↓
 //!                              Stop
 //! ```
-//! Unlike the drain under a permit, this one cannot fail or be called off: the machine goes down in any case. So each step has a
-//! time limit. The driver carries out [`ShutdownDrain::step`], and passes its end to [`ShutdownDrain::handle`].
+//! Unlike a drain under a permit, this drain cannot fail or be canceled, because the machine goes
+//! down in any case. So each step has a time limit. The driver carries out [`ShutdownDrain::step`],
+//! and passes the result to [`ShutdownDrain::handle`].
 
 use core::fmt;
 use core::time::Duration;
@@ -15,45 +16,39 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_spec::service::DrainSpec;
 
-/// Reason why a service is not ready from the start of the shutdown on.
+/// Reason that a service reports for being unready once the shutdown has started.
 pub const REASON: &str = "the server is shutting down";
 
-/// Least time that a balancer gets to see that the service goes: HAProxy asks an agent every 2 s by default. A longer
-/// `balancer_delay` wins.
+/// Minimum time for a balancer to notice the withdrawal: HAProxy runs its agent check every 2 s by
+/// default. A longer `balancer_delay` takes precedence.
 const BALANCER_DELAY_MIN: Duration = Duration::from_secs(3);
 
-/// Time for the hook. The drain and the stop must still fit into systemd's 90 s.
+/// Short enough that the drain and the stop still fit into systemd's 90 s.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause between two counts of the unanswered requests.
 const COUNT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Task of the driver.
+/// What the driver must do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShutdownStep {
-    /// Report a failed probe with [`REASON`], and let the agent check answer "down". Do not report that the service has ended,
-    /// because an end would count against its release.
+    /// Report a failed probe with [`REASON`], and make the agent check respond "down". Do not
+    /// report that the service has exited, because an exit would count against its release.
     Withdraw,
     /// Run the hook `before_drain`, if there is one.
-    RunHook {
-        /// Time after which the hook is given up.
-        timeout: Duration,
-    },
+    RunHook { timeout: Duration },
     /// Do nothing for this time.
     Wait(Duration),
-    /// Count the requests that wait for an answer.
-    Count {
-        /// Time after which the count is given up.
-        timeout: Duration,
-    },
+    /// Count the requests in flight.
+    Count { timeout: Duration },
     /// Stop the service. This is the last step.
     Stop,
 }
 
-/// End of a step.
+/// Result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// The node and the agent check know that the service goes.
+    /// The node and the agent check know that the service is going down.
     Withdrawn,
     /// The hook has ended, with or without success, or there is none.
     HookEnded,
@@ -63,7 +58,7 @@ pub enum Input {
     Timeout,
 }
 
-/// Wait that was given up, with its time limit. The driver logs it as a warning.
+/// A wait that timed out, with its time limit. The driver logs it as a warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShutdownTimeout {
     /// The hook still runs.
@@ -110,7 +105,7 @@ impl ShutdownDrain {
         Self { state: State::Withdrawing, delay, timeout: drain.timeout }
     }
 
-    /// Returns the present step. Its times count from the last call of [`Self::handle`].
+    /// Returns the current step. Its durations count from the last call of [`Self::handle`].
     pub fn step(&self) -> ShutdownStep {
         match self.state {
             State::Withdrawing => ShutdownStep::Withdraw,
@@ -122,7 +117,8 @@ impl ShutdownDrain {
         }
     }
 
-    /// Ends the present step, and returns the wait that is given up by that. An input that belongs to another step is ignored.
+    /// Finishes the current step, and returns the wait that timed out, if any. An input that
+    /// belongs to another step is ignored.
     pub fn handle(&mut self, now: Instant, input: Input) -> Option<ShutdownTimeout> {
         let mut overdue = None;
         self.state = match (self.state, input) {

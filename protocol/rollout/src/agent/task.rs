@@ -1,4 +1,5 @@
-//! Task of a release that this server runs. It is started at most once under its permit, whatever happens to the daemon.
+//! Runs a release's task, such as a database migration, on this server. A task starts at most once
+//! under its permit, even if the daemon crashes.
 
 use crate::agent::controller::timing::REPEAT_INTERVAL;
 use crate::agent::handshake::{HolderOutput, PermitHandshake};
@@ -12,18 +13,14 @@ use baton_base::time::Instant;
 /// Open permit for a task, as its holder sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldTask {
-    /// Id of the permit.
     pub permit: PermitId,
-    /// Progress of the permit in the log.
     pub phase: PermitPhase,
-    /// Task to run.
     pub run: TaskRun,
 }
 
 /// Action of the runtime for a task. The runtime answers with the result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaskAction {
-    /// Run the task.
     Start(PermitId, TaskRun),
     /// Find out how the task ends or has ended. An earlier incarnation may have started it.
     Find(PermitId, TaskRun),
@@ -44,8 +41,8 @@ pub(super) struct TaskHolder {
 }
 
 impl TaskHolder {
-    /// Creates a holder whose requests have higher numbers than `nonce`. It needs no journal: a permit that an earlier
-    /// incarnation has begun is never begun again.
+    /// Creates a holder whose requests have higher numbers than `nonce`. It needs no journal: a
+    /// permit that an earlier incarnation has begun is never begun again.
     pub(super) fn new(nonce: Nonce) -> Self {
         Self {
             held: None,
@@ -57,12 +54,10 @@ impl TaskHolder {
         }
     }
 
-    /// Returns the open permit.
     pub(super) fn permit(&self) -> Option<PermitId> {
         self.held.as_ref().map(|held| held.permit)
     }
 
-    /// Follows the log.
     pub(super) fn follow(&mut self, held: Option<HeldTask>) {
         if held.as_ref().map(|held| held.permit) != self.permit() {
             self.handshake.stop();
@@ -70,7 +65,7 @@ impl TaskHolder {
         self.held = held;
     }
 
-    /// Takes every step that is due. `incarnation` is that of the node, once the log has confirmed it.
+    /// Takes every step that is due. `incarnation` is `None` until the log has confirmed it.
     pub(super) fn advance(&mut self, now: Instant, incarnation: Option<Incarnation>) {
         let Some(incarnation) = incarnation else { return };
         let Some(HeldTask { permit, phase, run }) = self.held.clone() else { return };
@@ -103,7 +98,8 @@ impl TaskHolder {
         self.action = Some(action);
     }
 
-    /// Takes the result of a task. The permit of an earlier task may have been closed by a person while it still ran.
+    /// Records the result of the current task. Other results are ignored: an admin may have closed
+    /// an earlier task's permit while that task still ran.
     pub(super) fn on_ended(&mut self, now: Instant, permit: PermitId, outcome: TaskOutcome) {
         if self.permit() == Some(permit) {
             self.result = Some((permit, outcome));

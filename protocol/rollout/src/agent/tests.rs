@@ -1,3 +1,6 @@
+//! Tests that drive one [`Agent`] with inputs and check its outputs, and the helpers that the
+//! submodules share.
+
 mod drain;
 mod holder;
 mod last_server;
@@ -273,7 +276,8 @@ fn waiting_server_checks_and_copies_the_release_while_it_serves() {
     assert_eq!(condition(&agent), Some(ServiceCondition::Available));
 }
 
-/// The leader grants the next permit as soon as the log has closed this one, without another report.
+/// The leader grants the next permit as soon as the log has closed this one, without another
+/// report.
 #[test]
 fn holder_reports_available_together_with_its_proof() {
     let (mut agent, header) = (agent(), upgrade());

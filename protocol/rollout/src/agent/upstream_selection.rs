@@ -1,5 +1,8 @@
-//! Choice of the servers for a balancer that can neither ask agents nor check servers, such as the free nginx. The node beside it
-//! does both, and gives the balancer the result by a reload.
+//! Selects the upstream servers for a balancer that has neither agent checks nor active health
+//! checks, such as open-source nginx.
+//!
+//! The node on the balancer's machine queries each server's agent and checks its port, then applies
+//! the result by reloading the balancer.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -15,34 +18,37 @@ use baton_base::time::Instant;
 /// Checks in a row that must fail before a server is taken out.
 const FAILURES_MAX: u32 = 3;
 
-/// Time for which the last instance of a release still serves the files of its pages, after it has lost its users. Its drain waits.
+/// How long the last instance of a release still serves static files after it has lost its users.
+/// Its drain waits that long.
 pub const FILES_LINGER_DURATION: Duration = Duration::from_secs(3);
 
-/// End of a question to an agent whose answer is to have a second line, with the release. An agent of baton 0.5 answers nothing to it.
+/// Suffix of an agent check query that requests the release in a second line of the response. An
+/// agent of baton 0.5 does not respond to such a query.
 pub const RELEASE_QUERY_SUFFIX: &str = " release";
 
-/// Result of one question to the agent of a server.
+/// Result of one query to the agent of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AgentCheckResponse {
     /// The service is ready. With the weight 0, it drains.
     Up(Weight),
     /// The service must not be used.
     Down,
-    /// The agent does not know the state of the service, or cannot be asked. Its last answer stays in force.
+    /// The agent does not know the state of the service, or is unreachable. Its last response stays
+    /// in force.
     Unknown(AgentCheckState),
 }
 
-/// Knowledge of one server.
+/// What the node knows about one upstream server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UpstreamState {
-    /// Weight that the agent has named last; `None` if it has said that the service is down.
+    /// Weight that the agent reported last; `None` if it reported the service as down.
     agent_weight: Option<Weight>,
     link: AgentCheckState,
     /// Checks in a row that have failed.
     failures: u32,
-    /// Release that the agent has named last.
+    /// Release that the agent reported last.
     release: Option<ReleaseId>,
-    /// Time at which the instance was last seen to have users, or at which it was first seen to drain after that.
+    /// When the instance was last seen serving, or when it was first seen draining after that.
     served_at: Option<(Instant, Activity)>,
 }
 
@@ -53,8 +59,8 @@ enum Activity {
 }
 
 impl UpstreamState {
-    /// Returns a server that the balancer has not had. It gets users once a check passes, unless its agent objects. A second slot
-    /// needs the word of its agent.
+    /// Returns the state of a server that is new to the balancer. It gets users once a check
+    /// passes, unless its agent objects. A second slot gets none until its agent reports it as up.
     pub fn new(slot: Slot) -> Self {
         let advised = slot.pick([Some(Weight::FULL), None]);
         Self {
@@ -77,13 +83,14 @@ impl UpstreamState {
         }
     }
 
-    /// Takes the answer of the agent, and whether the port of the service has accepted a connection.
+    /// Records the agent's response, and whether the service's port accepted a connection.
     pub fn observe(&mut self, response: &AgentCheckResponse, accepts: bool) {
         self.failures = match (accepts, self.desired_weight()) {
             (true, _) => 0,
             (false, Some(_)) => self.failures.saturating_add(1),
-            // A server that is out returns only with a check that passes. After a quick restart, it would otherwise get users until
-            // its third failure, and that is enough to close its permit.
+            // A server that is out returns only with a check that passes. After a quick restart, it
+            // would otherwise get users until its third failure, and that is enough to close its
+            // permit.
             (false, None) => FAILURES_MAX,
         };
         (self.agent_weight, self.link) = match *response {
@@ -93,7 +100,8 @@ impl UpstreamState {
         };
     }
 
-    /// Takes the release that the agent has named with its last answer. Without one, the earlier word stays in force.
+    /// Records the release in the agent's last response. With `None`, the earlier release stays in
+    /// force.
     pub fn observe_release(&mut self, now: Instant, release: Option<ReleaseId>) {
         // An instance that has restarted during its drain has not passed its visit yet.
         let is_replaced = release.is_some_and(|new| self.release.replace(new) != Some(new));
@@ -109,7 +117,8 @@ impl UpstreamState {
             && !self.fails_check()
     }
 
-    /// Returns whether the agent has said last that the service drains. A machine that shuts down says that it is down.
+    /// Returns whether the agent last reported that the service drains. A machine that shuts down
+    /// reports "down" instead.
     pub fn is_draining(&self) -> bool {
         self.agent_weight == Some(Weight(0))
     }
@@ -122,7 +131,8 @@ impl UpstreamState {
         self.failures >= FAILURES_MAX
     }
 
-    /// Returns the server for a reading. `loaded` is the weight with which the balancer really sends to it.
+    /// Returns the server's entry for a balancer reading. `loaded` is the weight that the balancer
+    /// actually uses.
     pub fn to_backend_server(&self, address: SocketAddr, loaded: Option<Weight>) -> BackendServer {
         let state = match (loaded, self.agent_weight) {
             (Some(_), _) => "UP".to_owned(),
@@ -142,8 +152,8 @@ impl UpstreamState {
     }
 }
 
-/// Returns the weights of the servers that are to get users. Checks never take all servers out: their cause may be the machine
-/// that checks, and nothing is lost by trying.
+/// Returns the weights of the servers that should get users. Failed checks never take all servers
+/// out: the fault may lie with the checking machine, and nothing is lost by trying.
 pub fn weights<'a, K: Ord>(
     upstreams: impl Iterator<Item = (K, &'a UpstreamState)>,
 ) -> BTreeMap<K, Weight> {
@@ -155,11 +165,12 @@ pub fn weights<'a, K: Ord>(
     candidates.into_iter().map(|(key, weight, _)| (key, weight)).collect_map()
 }
 
-/// Returns the instances that may be asked for a file which another release lacks, each with its release. There are none unless
-/// two releases are in service.
+/// Returns the instances to try for a file that another release lacks, each with its release. The
+/// result is empty unless two releases are in service.
 ///
-/// These are the instances that have users, so none that awaits its visit. Pages of a release are still loading when its last
-/// instance loses its users, so that one stays for [`FILES_LINGER_DURATION`].
+/// Only instances with users qualify, which excludes those that await their visit. Pages of a
+/// release are still loading when its last instance loses its users, so that instance stays for
+/// [`FILES_LINGER_DURATION`].
 pub fn file_sources<'a, K: Ord>(
     now: Instant,
     upstreams: impl Iterator<Item = (K, &'a UpstreamState)>,
@@ -180,9 +191,11 @@ pub fn file_sources<'a, K: Ord>(
     if in_service.is_empty() || releases < 2 { BTreeMap::new() } else { sources }
 }
 
-/// Returns the servers that the list on the disk has while none is to get users, so that a balancer which starts without this node
-/// serves. These are the ones that had users last. If there are none, they are those with one slot: of two, one is idle.
-/// An only server begins in its first slot.
+/// Returns the servers to list on disk while no server should get users, so that a balancer that
+/// starts without this node still serves.
+///
+/// These are the servers that had users last. If none is left, they are the servers with one slot,
+/// because one of two slots is idle. A group's only server starts in its first slot.
 pub fn fallback_servers(
     servers: &BTreeSet<ServerName>,
     last_used: &BTreeSet<ServerName>,

@@ -1,7 +1,9 @@
 //! Warm-up of an instance on a shared socket (rule Warm-up of `docs/safety.md`).
 //!
-//! Until a new instance accepts connections, the other instance answers all probes on the shared socket. No probe shows which
-//! of them has answered. So the new instance first has a trial on a socket of its own, which measures how long it needs.
+//! Until a new instance accepts connections, the other instance answers all probes on the shared
+//! socket, and a probe cannot tell the two apart. So the new instance first does a trial run on a
+//! private socket, which measures its startup time. After the real start, probes are ignored for
+//! that long.
 
 use core::time::Duration;
 
@@ -51,12 +53,13 @@ impl WarmUp {
         self.0 = State::Unknown;
     }
 
-    /// Returns whether the instance is on a socket of its own. It stays there if its supervisor restarts it.
+    /// Returns whether the instance is on a socket of its own. It stays there if its supervisor
+    /// restarts it.
     pub fn is_trial(&self) -> bool {
         matches!(self.0, State::Measuring(_) | State::Measured(_))
     }
 
-    /// Returns whether the answer to a probe, good or bad, says something about this instance.
+    /// Returns whether the result of a probe, good or bad, says something about this instance.
     pub fn trusts_probe(&self, now: Instant) -> bool {
         let is_early = matches!(self.0, State::Until(until) if now < until);
         !is_early || mutant::active(Mutant::WarmUpIgnored)

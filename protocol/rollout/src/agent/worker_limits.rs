@@ -1,6 +1,8 @@
-//! Workers that this server may run, by the seat and the maintenance of each group.
+//! Limits on the workers that this server may run. No worker runs during a group's maintenance, and
+//! workers marked `once` run only on the server that holds the group's singleton lease.
 //!
-//! Orders come only from a current log. Until then, the runtime leaves all workers as they are, and after a boot it starts none with `once`.
+//! Limits come only from an up-to-date log. Until then, the runtime leaves all workers as they are,
+//! and after a boot it starts no `once` worker.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +12,23 @@ use crate::cluster::group::Group;
 use crate::cluster::singleton_lease::SingletonLease;
 use baton_base::id::{GroupName, LogIndex, NodeId};
 
-/// Limits for the workers of one group on this server. By default, all run but those with `once`.
+/// Limits for the workers of one group on this server. By default, all workers run except those
+/// marked `once`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerLimits {
     /// Maintenance of the group, in which no worker runs.
     pub maintenance: Option<LogIndex>,
-    /// Whether this server's site for the group's files shows the page of that maintenance.
+    /// Whether this server's site for the group's files shows the maintenance page.
     pub closes_site: bool,
-    /// Seat of the group, if this server has it.
+    /// The group's singleton lease, if this server holds it.
     pub seat: Option<SingletonLease>,
 }
 
-/// Order of each group.
 pub type WorkerLimitsByGroup = BTreeMap<GroupName, WorkerLimits>;
 
 impl WorkerLimits {
-    /// Returns the order that the log has for a server; `None` if it has no part in the group.
+    /// Returns the limits for `node`; `None` if it is no member of the group and does not hold its
+    /// singleton lease.
     pub fn for_node(group: &Group, node: NodeId) -> Option<Self> {
         let seat = group.settings.seat.filter(|seat| seat.node == node);
         let maintenance = group.maintenance().map(|suspension| suspension.id);
@@ -43,16 +46,16 @@ impl WorkerLimits {
     }
 }
 
-/// Orders that the runtime has got, and those that it has carried out.
+/// Limits that were sent to the runtime, and limits that it has applied.
 #[derive(Debug, Default)]
 pub(super) struct WorkerLimitTracker {
     sent: WorkerLimitsByGroup,
-    /// The leader needs none that equals the default.
+    /// Default limits are left out, because the leader does not need them.
     pub(super) applied: WorkerLimitsByGroup,
 }
 
 impl WorkerLimitTracker {
-    /// Returns the orders that are news to the runtime.
+    /// Returns the limits that have changed, which the runtime must apply.
     pub(super) fn follow(&mut self, desired: &WorkerLimitsByGroup) -> WorkerLimitsByGroup {
         let before = core::mem::replace(&mut self.sent, desired.clone());
         let ended = before.keys().map(|name| (name.clone(), WorkerLimits::default()));

@@ -1,4 +1,7 @@
-//! Absent servers, which leave the count of their group until they are back (rule Absence of `docs/safety.md`).
+//! Absent servers (rule Absence of `docs/safety.md`).
+//!
+//! A server that is unreachable and gets no traffic for a while is marked absent. It does not count
+//! toward the size of its group until it returns.
 
 use core::time::Duration;
 
@@ -11,15 +14,15 @@ use crate::cluster::task::TaskOutcome;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::mutant::{self, Mutant};
 
-/// Shortest `absent_after`. A restart of a daemon takes less.
+/// Minimum for `absent_after`. A daemon restart takes less time than this.
 pub const ABSENT_AFTER_MIN: Duration = Duration::from_secs(10);
 
-/// Silence after which a server that gets no users leaves the count.
+/// How long a server without traffic may be unreachable before it is marked absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AbsentAfter {
-    /// The server leaves after this time.
+    /// The server is marked absent after being unreachable for this long.
     Silence(Duration),
-    /// Only a person takes a server out of the count.
+    /// Only an admin can take a server out of the count.
     Never,
 }
 
@@ -30,43 +33,37 @@ impl Default for AbsentAfter {
 }
 
 impl AbsentAfter {
-    /// Returns the setting for a number of milliseconds, in which 0 stands for never.
+    /// Converts a number of milliseconds, where 0 means never.
     pub fn from_millis(millis: u64) -> Self {
         if millis == 0 { Self::Never } else { Self::Silence(Duration::from_millis(millis)) }
     }
 
-    /// Returns the time, if there is one.
     pub fn duration(self) -> Option<Duration> {
         let Self::Silence(time) = self else { return None };
         Some(time)
     }
 }
 
-/// Finding of the leader that a server is absent, or is back.
+/// The leader's decision that a server is absent or has returned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PresenceChange {
-    /// Group of the server.
     pub group: GroupName,
-    /// Server that leaves the count, or returns to it.
     pub node: NodeId,
-    /// Whether the server is absent from now on.
     pub is_absent: bool,
 }
 
 impl Group {
-    /// Returns the absent members.
     pub fn absent(&self) -> impl Iterator<Item = NodeId> {
         let absent = self.members.iter().filter(|(_, it)| it.standing == MemberState::Absent);
         absent.map(|(node, _)| *node)
     }
 
-    /// Returns whether `node` is absent.
     pub fn is_absent(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(|it| it.standing == MemberState::Absent)
     }
 
-    /// Returns whether one more member may become absent. If many are gone at once, the network is the likely cause, and the
-    /// few that are left must not restart as if they were the whole group.
+    /// Returns whether one more member may be marked absent. If many vanish at once, the network is
+    /// the likely cause, and the few that remain must not restart as if they were the whole group.
     pub fn can_spare_one(&self) -> bool {
         let (absent, counted) = (self.absent().count(), self.counted().count());
         let is_within = absent < ((absent + counted) / 3).max(1);
@@ -75,7 +72,8 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns whether `node` is absent from a group. It gets no permit for maintenance then, which would count only later.
+    /// Returns whether `node` is absent from any group. An absent node gets no maintenance permit,
+    /// because the permit would not count against the cap until the node returns.
     pub fn is_absent(&self, node: NodeId) -> bool {
         self.groups.values().any(|group| group.is_absent(node))
     }
@@ -94,7 +92,7 @@ impl ClusterState {
             let text = format!("the count of {name} has changed, or too many are absent");
             return Err(CommandRejection::InvalidState(text));
         }
-        // The permit of an absent holder goes on using up the cap.
+        // The permit of an absent holder still counts against the cap.
         let held = self.permit_in(name, *node).map(|permit| permit.id);
         if let Some(permit) = held.and_then(|id| self.permits.get_mut(&id)) {
             permit.also_in.insert(name.clone());
@@ -105,7 +103,8 @@ impl ClusterState {
         }
         if !is_absent {
             reopen_tasks(group, *node);
-            // A grant that was judged before this entry has left the server out of U.
+            // Grants decided before this entry did not count the server as unavailable, so they
+            // must be rejected.
             self.closed_unproven = self.applied;
         }
         let group = self.group_mut(name)?;
@@ -114,7 +113,7 @@ impl ClusterState {
     }
 }
 
-/// Lets the rollout under way run its tasks for each server on one that was absent when they ended.
+/// Reopens the active rollout's per-server tasks that finished while `node` was absent.
 fn reopen_tasks(group: &mut Group, node: NodeId) {
     let tasks = group.active_mut().into_iter().flat_map(|rollout| &mut rollout.tasks);
     for task in tasks.filter(|task| task.title.each_server && !task.servers.done.contains(&node)) {

@@ -1,4 +1,5 @@
-//! Advice for an alarm: the last change of a group, and the command that takes it back.
+//! The advice that is printed with an alarm: the group's last change, and the command that undoes
+//! it.
 
 use crate::cluster::ClusterState;
 use crate::cluster::group::Group;
@@ -8,7 +9,7 @@ use baton_base::id::{GroupName, ReleaseId};
 use baton_base::level::Level;
 use baton_base::text;
 
-/// Bytes of the names of tasks in a sentence.
+/// Maximum length of the list of task names in a message.
 const NAMES_BYTES_MAX: usize = 300;
 
 impl Group {
@@ -23,7 +24,8 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Names the tasks that later releases have run since a group first had `release`. No rollback undoes their work.
+    /// Describes the tasks that later releases have run since the group first completed `release`.
+    /// A rollback does not undo their work.
     pub fn describe_tasks_since(&self, group: &Group, release: ReleaseId) -> Option<String> {
         let is_first =
             |rollout: &Rollout| rollout.release == release && rollout.phase == RolloutPhase::Done;
@@ -56,7 +58,7 @@ impl ClusterState {
         })
     }
 
-    /// Describes an alarm in one line, with the command that helps now.
+    /// Describes an alarm in one line, with the command to run next.
     pub fn describe_alarm(
         &self,
         name: &GroupName,
@@ -81,7 +83,7 @@ impl ClusterState {
         )
     }
 
-    /// Names the command that takes the last change back.
+    /// Suggests the command that undoes the group's last change.
     fn undo_advice(&self, name: &GroupName, group: &Group, alarm: &Alarm) -> Option<String> {
         let rollback_advice = || {
             let earlier = group.rollback_target()?;
@@ -103,7 +105,8 @@ impl ClusterState {
             Some(_) => format!("baton env undo -g {name}"),
             None => format!("baton env set NAME -g {name}"),
         };
-        // An undo has not helped, or else it could be undone.
+        // Without earlier settings to restore, the last change was itself an undo, and it has not
+        // helped.
         let step = last
             .settings
             .as_ref()

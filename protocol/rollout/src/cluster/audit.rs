@@ -1,4 +1,4 @@
-//! Audit log: the last commands in words, chained by hashes.
+//! The audit log: descriptions of the most recent commands, linked by a hash chain.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use baton_base::limits::{AUDIT_ENTRIES, REASON_BYTES_MAX};
 use baton_base::text;
 use baton_base::time::UnixTime;
 
-/// Number of minor entries above which the oldest of them is removed first. Minor are all but the orders that were carried out.
+/// If there are more minor entries than this, the oldest minor entry is evicted first. Every entry
+/// is minor except an accepted operator command.
 const MINOR_ENTRIES_MAX: usize = AUDIT_ENTRIES / 2;
 
 /// Last entries of the audit log, and the hash over all entries since the mesh was founded.
@@ -31,7 +32,7 @@ pub struct AuditLog {
     tail: VecDeque<Arc<AuditEntry>>,
 }
 
-/// Audited command of a person or of a node.
+/// A command from an admin or a node, as the audit log records it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntry {
     /// Index of the command in the log.
@@ -40,20 +41,20 @@ pub struct AuditEntry {
     pub at: UnixTime,
     /// Node that sent the command.
     pub by: NodeId,
-    /// Name of the person who gave the order, if there was one. Nobody checks the name.
+    /// Name of the admin who submitted the command, if any. The name is not verified.
     pub person: Option<String>,
-    /// Operator's key that has signed the order.
+    /// Operator key that signed the command.
     pub key: Option<KeyName>,
     /// Description of the command.
     pub what: String,
-    /// Reason of the refusal, if the command was refused.
+    /// Reason for the rejection, if the command was rejected.
     pub refused: Option<String>,
     /// Hash over the previous entry's hash and the hash of the signed command.
     pub hash: [u8; 32],
 }
 
 impl AuditLog {
-    /// Returns an audit log that goes on after these entries.
+    /// Creates an audit log that continues the hash chain of these entries.
     pub(crate) fn from_entries(head: [u8; 32], tail: impl Iterator<Item = AuditEntry>) -> Self {
         Self { head, tail: tail.map(Arc::new).collect() }
     }
@@ -70,9 +71,11 @@ impl AuditLog {
         (person, what): (Option<String>, String),
         outcome: &Result<Vec<ClusterEvent>, CommandRejection>,
     ) {
-        // A peer chooses some of these texts, and each entry is on every server.
+        // Peers control some of these texts, and every server stores each entry, so their length is
+        // limited.
         let short = |text: &str| text::shorten(text, REASON_BYTES_MAX);
-        // Other commands need no operator, so that nobody has checked the rights of theirs.
+        // The rights of a key are checked only for operator commands, so no key is recorded for
+        // other commands.
         let is_operator_command = verified.command.needs_operator(verified.by);
         let operator = verified.operator.as_ref().filter(|_| is_operator_command);
         let mut hasher = blake3::Hasher::new();
@@ -91,8 +94,8 @@ impl AuditLog {
         self.evict_if_full();
     }
 
-    /// Removes one entry if there are too many. Refused commands and those without an operator remove each other, so that
-    /// they cannot push out the orders of people.
+    /// Evicts one entry if the log is too long. Rejected commands and those without an operator
+    /// evict each other, so they cannot push out accepted operator commands.
     fn evict_if_full(&mut self) {
         if self.tail.len() <= AUDIT_ENTRIES {
             return;
@@ -104,7 +107,7 @@ impl AuditLog {
     }
 }
 
-/// Like [`describe`], for a command whose words need the state before it.
+/// Like [`describe`], for a command whose description needs the state from before it is applied.
 pub(super) fn describe_before(
     cluster: &ClusterState,
     command: &ClusterCommand,
@@ -113,8 +116,9 @@ pub(super) fn describe_before(
     Some((Some(order.person.clone()), cluster.describe_replacement(order)))
 }
 
-/// Returns the person and a description of a command that people may ask about later. Returns `None` for routine
-/// commands, such as those about permits, which the log of each node shows. `fleet` has applied or refused the command.
+/// Returns the admin's name and a description of the command. Returns `None` for routine commands,
+/// such as those about permits, which each node's own log shows. Call this after `fleet` has
+/// applied or rejected the command.
 pub(super) fn describe(
     cluster: &ClusterState,
     command: &ClusterCommand,

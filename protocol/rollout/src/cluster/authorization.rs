@@ -1,5 +1,7 @@
-//! Rights to give commands. A server may give commands about itself, and voters may give the leader's decisions. All other
-//! commands are orders, which need the signature of an operator.
+//! Who may submit which command.
+//!
+//! A server may submit commands about itself, and voters may submit the leader's decisions. All
+//! other commands are operator commands, which must be signed with an operator key.
 
 use crate::cluster::ClusterState;
 use crate::cluster::balancers::BalancerCommand;
@@ -20,34 +22,34 @@ use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::Credential;
 use baton_mesh::trust::credential::Scope;
 
-/// Author who may give a command.
+/// The role that is required to submit a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequiredRole<'a> {
     /// Any member, for commands about itself and for data that another key has signed.
     Member,
-    /// Voter, for decisions of the leader.
+    /// A voter, for the leader's decisions.
     Voter,
-    /// Operator for this group; `None` stands for all groups.
+    /// An operator of this group, or of all groups if `None`.
     Operator(Option<&'a GroupName>),
-    /// Operator for the group of this rollout, or one who may only deploy releases of its service.
+    /// An operator of the rollout's group, or a key that may only deploy releases of its service.
     Deployer(&'a NewRollout),
-    /// Operator for the group, or the key that has ordered the rollout.
+    /// An operator of the group, or the key that started the rollout.
     Owner(RolloutOperationRequest<'a>),
     /// Operator for this group who may also release its service, because a variable can run code.
     Releaser(&'a GroupName),
-    /// Key with all rights, because nginx reads its lines as root.
+    /// A key with all rights, because nginx reads config snippets as root.
     AllRights,
-    /// Operator with the right for each field that the order changes.
+    /// An operator with the right to change each field that the command changes.
     Editor(&'a ReplaceDocument),
 }
 
 impl ClusterCommand {
-    /// Returns whether this command needs an operator if the node `by` gives it.
+    /// Returns whether this command needs an operator key when the node `by` submits it.
     pub fn needs_operator(&self, by: NodeId) -> bool {
         !matches!(self.required_role(by), RequiredRole::Member | RequiredRole::Voter)
     }
 
-    /// Returns who may give this command, if it comes from the node `by`.
+    /// Returns the role that this command requires when the node `by` submits it.
     pub fn required_role(&self, by: NodeId) -> RequiredRole<'_> {
         match self {
             Self::Found { .. }
@@ -157,7 +159,8 @@ impl Member {
     ) -> Result<(), CommandRejection> {
         let (group, scope, option) = match command {
             ClusterCommand::JoinGroup { group, .. } => (group, &self.rights.groups, "group"),
-            // Such an nginx speaks only for its own server.
+            // Behind an external balancer, each nginx serves only its own server, so the right to
+            // join the group is enough.
             ClusterCommand::WatchBalancer { group, on: true, .. }
                 if cluster.groups.get(group).is_some_and(|it| it.external_balancer().is_some()) =>
             {
@@ -180,10 +183,8 @@ impl Member {
 }
 
 impl ClusterState {
-    /// Checks that the author may give a command, by the newest credential of the operator.
-    ///
-    /// # Errors
-    /// The author may not give it.
+    /// Checks that the node `by` may submit `command`. The newest known credential of the operator
+    /// key applies.
     pub fn check_author(
         &self,
         now: UnixTime,
@@ -206,7 +207,7 @@ impl ClusterState {
         }
     }
 
-    /// Checks that the key of an order has all rights.
+    /// Checks that the operator key has all rights.
     pub fn check_all_rights(
         &self,
         now: UnixTime,
@@ -225,7 +226,7 @@ impl ClusterState {
         self.check_operator(now, Some(operator), None)
     }
 
-    /// Checks that the key of an order may manage a group, and release its code.
+    /// Checks that the operator key may both manage the group and publish releases of its service.
     pub fn check_releaser(
         &self,
         now: UnixTime,
@@ -271,10 +272,7 @@ impl ClusterState {
         }
     }
 
-    /// Checks that an operator may give orders about a group; `None` stands for all groups.
-    ///
-    /// # Errors
-    /// There is no operator, or not with this right.
+    /// Checks that the operator key is valid and may manage `group`, or all groups if `None`.
     pub fn check_operator(
         &self,
         now: UnixTime,

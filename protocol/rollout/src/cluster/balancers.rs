@@ -1,4 +1,7 @@
-//! Balancers of a group beyond their readings: those that are off or lost, and the certificates that each one has.
+//! Replicated state of a group's load balancers: which are switched off or lost, and the state of
+//! their TLS certificates.
+//!
+//! A watcher is a node that runs beside a balancer and reports where the balancer sends traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,19 +16,19 @@ use baton_base::id::{GroupName, LogIndex, NodeId, NodeName};
 use baton_base::limits::WATCHERS_MAX;
 use baton_base::time::UnixTime;
 
-/// Bytes of the words on one certificate.
+/// Maximum length of the message about one certificate problem.
 pub const TROUBLE_BYTES_MAX: usize = 800;
 
-/// State of the balancers of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balancers {
-    /// Nodes whose balancer is off by a person's word. They are no watchers until they register again.
+    /// Nodes whose balancer an admin has declared off. They are not watchers until they register
+    /// again.
     pub off: BTreeSet<NodeId>,
     /// Balancers that were removed from the mesh. A machine that replaces one gets its sites.
     pub lost: BTreeSet<NodeName>,
-    /// Last order that has named domains or balancers. Each balancer then looks at its certificates without delay.
+    /// Index of the last command that set domains or balancers. It makes each balancer check its
+    /// certificates immediately.
     pub asked_at: LogIndex,
-    /// Certificates of each balancer.
     pub certificates: BTreeMap<NodeId, Certificates>,
 }
 
@@ -34,25 +37,25 @@ pub struct Balancers {
 pub struct Certificates {
     /// Last report of the balancer.
     pub report: CertificateReport,
-    /// Entry at which the trouble of each domain has last become more urgent, with its time.
+    /// For each domain, the log entry and time at which its certificate problem last became more
+    /// urgent.
     pub raised: BTreeMap<Domain, (LogIndex, UnixTime)>,
 }
 
-/// Words of a balancer on the domains of a group.
+/// A balancer's report on the certificates for a group's domains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateReport {
-    /// Value of [`Balancers::asked_at`] that the balancer knew before it looked.
+    /// Value of [`Balancers::asked_at`] that the balancer knew before it checked the certificates.
     pub answers: LogIndex,
-    /// State of each domain.
     pub domains: BTreeMap<Domain, CertificateState>,
 }
 
 /// State of one domain on one balancer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateState {
-    /// End of the certificate, if there is one.
+    /// Expiry of the certificate, if there is one.
     pub valid_until: Option<UnixTime>,
-    /// Reason why a person is needed, with the remedy.
+    /// A problem that needs an admin, and how to fix it.
     pub trouble: Option<(Urgency, String)>,
 }
 
@@ -74,21 +77,20 @@ pub enum Urgency {
 /// Command about the balancers of groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BalancerCommand {
-    /// A person states that a silent node is off: its balancer sends no requests, and it runs no worker with `once`.
+    /// An admin declares that an unreachable node is off: its balancer sends no requests, and it
+    /// runs no `once` worker.
     Off {
         /// Node beside the balancer.
         node: NodeId,
-        /// Person who gave the order.
         person: String,
     },
-    /// A person states that a group does without the balancers that it has lost.
+    /// An admin declares that a group no longer needs the balancers that it has lost.
     Forget {
         /// Group that has lost them.
         group: GroupName,
-        /// Person who gave the order.
         person: String,
     },
-    /// The member that asks reports its certificates for a group.
+    /// The submitting member reports its certificates for a group.
     Certificates(GroupName, CertificateReport),
 }
 
@@ -99,7 +101,7 @@ impl CertificateState {
 }
 
 impl Balancers {
-    /// Notes that a node reads its balancer, which ends a person's word that it is off.
+    /// Records that `node` watches its balancer, so the balancer is neither off nor lost.
     pub(super) fn mark_active(&mut self, node: NodeId, name: &NodeName) {
         self.off.remove(&node);
         self.lost.remove(name);
@@ -115,7 +117,8 @@ impl Balancers {
         self.lost.extend(lost);
     }
 
-    /// Takes an order that names domains or balancers.
+    /// Handles a command that sets domains or balancers: requests new reports, and drops the state
+    /// of other domains.
     pub(super) fn request_reports(&mut self, index: LogIndex, domains: &[Domain]) {
         self.asked_at = index;
         for Certificates { report, raised } in self.certificates.values_mut() {
@@ -126,7 +129,6 @@ impl Balancers {
 }
 
 impl Group {
-    /// Returns the domains of the group. The first one is its main address.
     pub fn domains(&self) -> &[Domain] {
         let named = self.settings.definition.as_ref().and_then(|it| it.domains.as_ref());
         named.map_or(&[], |it| &it.names)
@@ -137,12 +139,13 @@ impl Group {
         self.settings.definition.as_ref().is_some_and(|definition| definition.has_balancer_site())
     }
 
-    /// Returns the outer balancer, if each server of the group has its own nginx.
+    /// Returns the external balancer, if the group has one. Each server then runs its own nginx.
     pub fn external_balancer(&self) -> Option<&ExternalBalancer> {
         self.settings.definition.as_ref()?.behind.as_ref()
     }
 
-    /// Returns the watchers whose balancers serve the whole group. An nginx that serves only its own server counts as that server.
+    /// Returns the watchers whose balancers serve the whole group. An nginx that serves only its
+    /// own server counts as that server.
     pub fn shared_watchers(&self) -> impl Iterator<Item = NodeId> + Clone {
         self.watchers.iter().copied().filter(|_| self.external_balancer().is_none())
     }
@@ -152,12 +155,12 @@ impl Group {
         self.shared_watchers().chain(self.external_balancer().map(|_| node))
     }
 
-    /// Returns whether the users of the group come through balancers that nodes read.
+    /// Returns whether the group's traffic passes through balancers that nodes watch.
     pub fn is_watched(&self) -> bool {
         !self.watchers.is_empty() || self.external_balancer().is_some()
     }
 
-    /// Returns whether an order has named `node` as a balancer of the group.
+    /// Returns whether the group's definition lists `node` as a balancer.
     pub fn lists_balancer(&self, node: NodeId) -> bool {
         self.settings.definition.as_ref().is_some_and(|it| it.balancers.contains(&node))
     }
@@ -182,7 +185,8 @@ impl ClusterState {
         }
     }
 
-    /// A node that is back finds that it is no watcher, and registers again. So the word needs no end of its own.
+    /// No command undoes this: a node that comes back sees that it is not a watcher, and registers
+    /// again.
     fn turn_off(&mut self, node: NodeId) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let mut events = Vec::new();
         for (name, group) in &mut self.groups {

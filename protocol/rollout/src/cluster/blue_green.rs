@@ -1,7 +1,9 @@
-//! Switch of a blue-green rollout: one entry moves all servers to their green instances, and one moves them back.
+//! The switch of a blue-green rollout: one log entry moves all servers from their old (blue)
+//! instances to the new (green) ones, and another can move them back.
 //!
-//! The entry changes the release in each member's record. A server shifts whenever its record names another release than
-//! the one that it serves. So a server that sees the entry late, or only in a snapshot, still ends on the right release.
+//! The entry changes the release in each member's record. A server shifts its traffic whenever its
+//! record names a release other than the one it serves. So a server that sees the entry late, or
+//! only in a snapshot, still ends on the right release.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -64,13 +66,15 @@ impl Rollout {
 }
 
 impl Group {
-    /// Returns whether a new release would be rolled out blue-green. The first release has no blue to run beside.
+    /// Returns whether a new release would be rolled out blue-green. The first release has no blue
+    /// to run beside.
     pub fn is_blue_green(&self) -> bool {
         self.policy.strategy == RolloutStrategy::BlueGreen && self.stable.is_some()
     }
 
-    /// Returns the step with which a rollout of `release` begins, if it is a blue-green one. A restart goes server by
-    /// server. So does the way back if a server has no second port: nothing may stop it.
+    /// Returns the first step of a rollout of `release`, if it is blue-green. A restart goes server
+    /// by server instead. So does a rollback if a server has no second port, because nothing may
+    /// block a rollback.
     pub fn first_switch_step(&self, release: ReleaseId) -> Option<SwitchStep> {
         let is_possible =
             self.stable != Some(release) && self.member_without_second_port().is_none();
@@ -102,7 +106,7 @@ impl Group {
     }
 
     pub(super) fn clear_prepared(&mut self) {
-        // The members are shared with snapshots, and are copied at the first change.
+        // Check first: the members are shared with snapshots, and any mutable access copies them.
         if self.members.values().any(|member| member.prepared) {
             self.members_mut().values_mut().for_each(|member| member.prepared = false);
         }
@@ -118,7 +122,7 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns why a group cannot follow its strategy blue-green, with the remedy.
+    /// Returns why the group cannot do a blue-green rollout, and how to fix that.
     pub fn blue_green_blocker(&self, name: &GroupName, group: &Group) -> Option<String> {
         let is_needed = group.active().map_or(group.is_blue_green(), Rollout::is_preparing);
         let node = self.node_name(is_needed.then(|| group.member_without_second_port())??);
@@ -142,7 +146,7 @@ impl ClusterState {
         }
     }
 
-    /// Switches `servers` to green. A new release must have been proven on all servers. The way back to an earlier one
+    /// Switches `servers` to green. A new release must have been proven on all servers. A rollback
     /// does not wait for servers that are away.
     pub(super) fn switch(
         &mut self,

@@ -1,4 +1,5 @@
-//! Builds for a key that is on another machine: which server builds, and what the key may have it do.
+//! Signed build requests from another machine, such as a CI runner: which server builds, and which
+//! keys may request a build.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,15 +14,14 @@ use baton_mesh::trust::key::Signature;
 use baton_mesh::trust::key::{self, SignaturePurpose};
 use baton_release::trust::release::{self, ReleaseError};
 
-/// Seconds for which a server that has passed a call on could repeat it. The clock of a CI runner may be hours off.
+/// How long a signed request stays valid, and so could be replayed by a server that forwarded it.
+/// It is long because the clock of a CI runner may be hours off.
 const REQUEST_TTL_SECS: u64 = 24 * 3600;
 
-/// Call of a key to the server that builds. Any member may pass it on, and none can change it.
+/// A signed request to the server that builds. Any member may forward it, but none can change it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SignedBuildRequest {
-    /// Server that builds.
     pub builder: NodeId,
-    /// Group for which it builds.
     pub group: GroupName,
     /// Request, in the format of the daemon's API.
     #[serde(with = "serde_bytes")]
@@ -31,13 +31,13 @@ pub struct SignedBuildRequest {
     signature: Signature,
 }
 
-/// Reason why a server does not build for a key.
+/// Why a server rejects a build request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BuildRejection {
-    /// The signature is wrong, or the call is for another server.
+    /// The signature is wrong, or the request is for another server.
     #[error("no key of this mesh has signed the request for this server")]
     Unsigned,
-    /// The call was recorded, or a clock is wrong.
+    /// The request is a replay, or a clock is wrong.
     #[error("the clocks of this machine and of the server that builds differ by more than a day")]
     Stale,
     /// The key is no longer valid.
@@ -49,13 +49,12 @@ pub enum BuildRejection {
     /// The group, and so its variables, belong to a service that the key may not release.
     #[error(transparent)]
     Service(#[from] ReleaseError),
-    /// The group has got other servers or another builder.
+    /// The group's servers or its builder have changed.
     #[error("the server that builds for {0} has just changed; run the same command again")]
     OtherServer(GroupName),
 }
 
 impl SignedBuildRequest {
-    /// Signs a call.
     pub fn sign(
         signer: &Signer,
         at: UnixTime,
@@ -74,8 +73,9 @@ impl SignedBuildRequest {
 }
 
 impl ClusterState {
-    /// Returns the server that builds what is submitted `local_node`: the group's builder, or else one of its own servers. That is the same
-    /// one each time, because it has the cache, and the job of a command that is repeated.
+    /// Returns the server that runs a build submitted on the node `local_node`: the group's
+    /// builder, or else one of the group's servers. The choice is stable, because that server has
+    /// the build cache, and the job that a repeated command refers to.
     pub fn choose_builder(
         &self,
         group: &GroupName,
@@ -93,10 +93,8 @@ impl ClusterState {
         })
     }
 
-    /// Checks that the server `local_node` may answer a call, and returns the newest credential of its key.
-    ///
-    /// # Errors
-    /// See [`BuildRejection`].
+    /// Checks that the server `local_node` may serve the request, and returns the newest credential
+    /// of the key that signed it.
     pub fn check_build_request(
         &self,
         now: UnixTime,
@@ -123,7 +121,8 @@ impl ClusterState {
         if key.is_revoked() || key.is_expired_at(now) {
             return Err(BuildRejection::Invalid(key.name.clone()));
         }
-        // An operator who also releases sets the variables, and runs any program with them.
+        // A key that both manages the group and publishes releases needs no build permission: it
+        // can already run any code by setting variables.
         if !key.rights.groups.contains(group) || key.rights.services.is_empty() {
             super::ownership::check_permission(key, Permission::Build, group)?;
         }

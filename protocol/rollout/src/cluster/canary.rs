@@ -1,4 +1,5 @@
-//! Canaries: servers that try a new release on a share of the users, and the weight that gives them this share.
+//! Canaries: servers that try a new release on a share of the traffic, and the balancer weight that
+//! gives them this share.
 
 use core::fmt;
 
@@ -18,9 +19,11 @@ impl Weight {
     /// Weight of every server that is not a canary.
     pub const FULL: Self = Self(100);
 
-    /// Returns the weight with which `canaries` servers get `share` percent of the users, beside `others` at full weight.
+    /// Returns the weight that gives `canaries` servers `share` percent of the traffic, next to
+    /// `others` servers at full weight.
     ///
-    /// The result is below the full weight, because HAProxy's rules for cookies recognize a canary by its weight.
+    /// The result is below the full weight, because HAProxy's cookie rules recognize a canary by
+    /// its weight.
     fn for_share(share: u8, canaries: usize, others: usize) -> Self {
         let share = usize::from(share);
         let divisor = (100_usize.saturating_sub(share) * canaries).max(1);
@@ -28,7 +31,8 @@ impl Weight {
         Self(u8::try_from(rounded).unwrap_or(u8::MAX).clamp(1, Self::FULL.0 - 1))
     }
 
-    /// Returns the weights of the new and the old instance on each of `canaries` servers, if all `servers` get equally many users.
+    /// Returns the weights of the new and the old instance on each of `canaries` servers, assuming
+    /// that all `servers` get equal traffic.
     fn within_server(share: u8, canaries: usize, servers: usize) -> (Self, Option<Self>) {
         let rounded = (usize::from(share) * servers + canaries / 2) / canaries.max(1);
         let new = u8::try_from(rounded).unwrap_or(u8::MAX).clamp(1, Self::FULL.0);
@@ -53,18 +57,20 @@ impl fmt::Display for Weight {
 pub struct CanaryStage {
     /// Release that serves all other users.
     pub stable: ReleaseId,
-    /// Earlier release that the group is going back to.
+    /// Earlier release that the group is rolling back to.
     returns_to: Option<ReleaseId>,
     /// Percentage of the users that all canaries get together.
     pub share: u8,
     /// Weight of each canary.
     pub weight: Weight,
-    /// Weight with which the stable release stays in use beside each canary, if no balancer of baton can choose among the servers.
+    /// Weight of the stable instance on each canary server. Set only behind an external balancer,
+    /// where baton cannot weight whole servers.
     pub stable_weight: Option<Weight>,
 }
 
 impl CanaryStage {
-    /// Returns the weight of a server that runs `release`. A server that an aborted rollout has left behind is a canary, too.
+    /// Returns the weight of a server that runs `release`. A server that an aborted rollout has
+    /// left behind is a canary, too.
     pub fn weight_of(self, release: ReleaseId) -> Weight {
         if release == self.stable || Some(release) == self.returns_to {
             Weight::FULL
@@ -75,8 +81,8 @@ impl CanaryStage {
 }
 
 impl Group {
-    /// Returns the canary stage that the group is in. The stage outlasts a pause, an abort and the way back: none of them
-    /// may send more users to a release that is in doubt.
+    /// Returns the canary stage that the group is in. The stage outlasts a pause, an abort and a
+    /// rollback, because none of them may send more traffic to a release that is in doubt.
     pub fn canary_stage(&self) -> Option<CanaryStage> {
         let is_unproven = |release: &ReleaseId| !self.completed.contains(release);
         let (stable, last) = (self.stable?, self.rollouts.last()?);
@@ -90,7 +96,8 @@ impl Group {
         let rollout = self.rollouts.iter().rfind(|it| is_unproven(&it.release))?;
         let share = self.share_of_users(rollout.stage).filter(|_| is_present(rollout))?;
         let returns_to = Some(last.release).filter(|release| !is_unproven(release));
-        // Servers that are still to come count already, so that the share grows to its value and never exceeds it.
+        // Count the servers that have yet to update, so that the share grows toward its target and
+        // never exceeds it.
         let canaries = updated.count().max(self.stage_quota(rollout.stage));
         let (weight, rest) = match self.external_balancer() {
             Some(_) => Weight::within_server(share, canaries, self.counted().count()),
@@ -99,13 +106,14 @@ impl Group {
         Some(CanaryStage { stable, returns_to, share, weight, stable_weight: rest })
     }
 
-    /// Returns the canary stage of the rollout under way, unless the group goes back.
+    /// Returns the canary stage of the active rollout, unless the group is rolling back.
     pub fn active_canary_stage(&self) -> Option<CanaryStage> {
         self.active().filter(|it| !it.is_rolling_back())?;
         self.canary_stage().filter(|stage| stage.returns_to.is_none())
     }
 
-    /// Refuses other stages that would give the present canaries more users. That is up to the gates, or to a promotion.
+    /// Rejects a change of stages that would give the current canaries more traffic. Only the gates
+    /// or a promotion may do that.
     pub(super) fn check_share_kept(&self, changed: &Self) -> Result<(), CommandRejection> {
         let Some(CanaryStage { share, .. }) = self.canary_stage() else { return Ok(()) };
         let is_kept = changed.canary_stage().is_some_and(|stage| stage.share <= share);
@@ -118,13 +126,15 @@ impl Group {
         )))
     }
 
-    /// Returns the percentage of the users that a new release gets in a stage; `None` if all servers have full weight then.
+    /// Returns the percentage of the users that a new release gets in a stage; `None` if all
+    /// servers have full weight then.
     pub fn share_of_users(&self, stage: usize) -> Option<u8> {
         let share = self.policy.stages.get(stage).copied();
         share.filter(|share| *share < 100 && self.policy.strategy == RolloutStrategy::Canary)
     }
 
-    /// Returns the first share in the policy that needs all servers, so that none is left for the other users.
+    /// Returns the first share in the policy that needs all servers, so that none is left for the
+    /// other users.
     pub fn impossible_share(&self) -> Option<u8> {
         let needs_all = |stage: &usize| self.stage_quota(*stage) == self.counted().count();
         (0..self.policy.stages.len()).filter(needs_all).find_map(|stage| self.share_of_users(stage))

@@ -1,11 +1,16 @@
-//! Disruption budget: members that are out of service, and whether one more may follow.
+//! The cap, a disruption budget: which members are out of service, and whether one more may follow.
 //!
-//! [`has_room`] is the comparison behind the rules Cap and Admission of `docs/safety.md`. The coordinator calls it
-//! before it proposes a permit, and before it lets a holder begin. Every node calls it again when it applies a grant.
+//! [`has_room`] is the comparison behind the rules Cap and Admission of `docs/safety.md`. The
+//! coordinator calls it before it proposes a permit, and before it lets a holder begin. Every node
+//! calls it again when it applies a grant.
 //!
-//! The cap k(S) applies to a protected set S: a group, or the voters. D(S) are the members of S with an open permit
-//! that [counts](ClusterState::counts_in) in S, and the removed holders that were not fenced. Only maintenance takes a voter away, so D of the
-//! voters has no holders of other permits. U(S), the unavailable members, comes from the coordinator's evidence.
+//! The notation is that of `docs/safety.md`:
+//! - S is a protected set: a group, or the voters.
+//! - k(S), the cap, is the number of members of S that may be out of service at once.
+//! - D(S), the disrupted members, hold an open permit that counts in S (see
+//!   [`ClusterState::counts_in`]). Removed holders stay in D until they are fenced. For the voters,
+//!   only maintenance permits count, because nothing else takes a voter away.
+//! - U(S), the unavailable members, comes from the coordinator's health reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,20 +25,22 @@ use baton_base::id::{GroupName, NodeId};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 
-/// Returns whether the cap has room for `node` beside the members in `out`: |out ∪ {node}| <= limit.
+/// Returns whether the cap has room for `node` beside the members in `out`: |out ∪ {node}| <=
+/// limit.
 ///
-/// `out` is U ∪ D for a restart. For a repair it is D, because a repair takes nobody out of service.
+/// `out` is U ∪ D for a restart. For a repair it is D, because a repair takes nobody out of
+/// service.
 pub fn has_room(limit: u32, out: &BTreeSet<NodeId>, node: NodeId) -> bool {
     let with_node = out.len() + usize::from(!out.contains(&node));
     with_node <= limit as usize || mutant::active(Mutant::CapIgnored)
 }
 
-/// Rule by which a group lets one more member go.
+/// The rule that decides whether one more member of a group may go out of service.
 #[derive(Clone, Copy, Debug)]
 pub enum CapRule<'a> {
     /// At most this many members are out of service.
     Cap(u32),
-    /// Members that are down already do not use up the cap.
+    /// During a rollback, members that are already down do not count against the cap.
     Rollback(RollbackRule<'a>),
     /// The only server of the group may switch its files, and must not restart.
     FileSwitchOnly,
@@ -65,10 +72,12 @@ impl CapRule<'_> {
 }
 
 impl Group {
-    /// Returns the cap for rollouts. A single server that runs two instances side by side has no downtime to allow.
+    /// Returns the cap for rollouts. A single server needs no consent to downtime if it runs two
+    /// instances side by side.
     fn cap(&self, level: Level) -> Cap {
         let cap = self.policy.max_unavailable;
-        // No rollout reaches a server that is out of the count, and a dead one cannot report a second port.
+        // Ignore servers that are not counted: no rollout reaches them, and a dead server cannot
+        // report a second port.
         let is_seamless = self.members.values().all(|member| {
             let is_out = matches!(member.standing, MemberState::Quarantined | MemberState::Absent);
             member.ports.side_by_side.is_some() || (is_out && level >= Level::SIXTH)
@@ -82,13 +91,13 @@ impl Group {
     /// Returns k(S): the number of members that may be out of service at once.
     ///
     /// # Errors
-    /// With the present members, the cap allows nobody to go.
+    /// The cap lets none of the current members go out of service.
     pub fn limit(&self, level: Level) -> Result<u32, CapError> {
         self.limit_of(self.cap(level), self.counted().count())
     }
 
-    /// Returns the limit for so many members. A cap that only the absent ones make impossible, such as 25 % of three, lets
-    /// one go at a time.
+    /// Returns the limit for `members` members. If the cap is impossible only because some are
+    /// absent (25 % of three, for example), the limit is 1.
     fn limit_of(&self, cap: Cap, members: usize) -> Result<u32, CapError> {
         cap.limit(members).or_else(|error| match self.absent().count() {
             absent if members > 1 && cap.limit(members + absent).is_ok() => Ok(1),
@@ -96,11 +105,11 @@ impl Group {
         })
     }
 
-    /// Returns k(S) as it will be once every new member counts. People plan with this number.
+    /// Returns k(S) as it will be once every new member counts. Admins plan with this number.
     ///
     /// # Errors
-    /// The cap would allow nobody to go. A group whose only member is new is no error, because the first
-    /// installation takes nothing down. Neither does a switch of files.
+    /// The cap would let no member go out of service. A group whose only member is new is fine,
+    /// because the first installation takes nothing down. The same holds for a switch of files.
     pub fn planned_limit(&self, level: Level) -> Result<u32, CapError> {
         let cap = self.cap(level);
         let in_service = self.counted().count();
@@ -110,20 +119,20 @@ impl Group {
         }
     }
 
-    /// Returns k(S) for maintenance, which takes both instances of a server out of use.
+    /// Returns k(S) for maintenance, which takes both instances of a server out of service.
     ///
     /// # Errors
-    /// With the present members, the cap allows nobody to go.
+    /// The cap lets none of the current members go out of service.
     pub fn maintenance_limit(&self) -> Result<u32, CapError> {
         self.limit_of(self.policy.max_unavailable, self.counted().count())
     }
 }
 
 impl ClusterState {
-    /// Returns the rule for a permit in `group`, of its rollout or for maintenance.
+    /// Returns the cap rule for a permit in `group`, either for its rollout or for maintenance.
     ///
     /// # Errors
-    /// With the present members, the cap allows nobody to go.
+    /// The cap lets none of the current members go out of service.
     pub fn cap_rule<'a>(
         &self,
         group: &'a Group,
@@ -140,8 +149,9 @@ impl ClusterState {
         }
     }
 
-    /// Returns whether a permit for `purpose` counts in the group `name`. `None` stands for maintenance, which takes every service
-    /// of the server away. A permit for another group takes nothing from this one, and counts only below the fourth level.
+    /// Returns whether a permit for the group `purpose` counts against the cap of the group `name`.
+    /// `None` means maintenance, which takes down every service of the server. A permit for another
+    /// group does not affect this one, and counts only below level 4.
     pub fn counts_in(&self, purpose: Option<&GroupName>, name: &GroupName) -> bool {
         purpose.is_none_or(|group| group == name)
             || self.level < Level::FOURTH
@@ -168,7 +178,8 @@ impl ClusterState {
         self.permits_in(name).find(|permit| permit.node == node)
     }
 
-    /// Returns D(S): the holders of open permits that are in `group`, or were in it when they were removed.
+    /// Returns D(S): the holders of open permits that are in `group`, or were in it when they were
+    /// removed.
     pub fn disrupted(&self, name: &GroupName, group: &Group) -> BTreeSet<NodeId> {
         let here = |permit: &&Permit| {
             group.counts(permit.node) || permit.is_for_group(name) || permit.also_in.contains(name)
@@ -179,14 +190,16 @@ impl ClusterState {
         permits.map(|permit| permit.node).collect_set()
     }
 
-    /// Returns k of the voters: the number that may be away for maintenance at once. The others can still agree. One or
-    /// two voters cannot spare any, and one may go nevertheless: until it is back, there is no quorum and no new permit.
+    /// Returns how many voters may be in maintenance at once while the others still form a quorum.
+    /// With one or two voters none can be spared, but one may go anyway. Until it returns, there is
+    /// no quorum and no new permit.
     pub fn voter_limit(&self) -> u32 {
         let spare = self.voters.voters.len().saturating_sub(1) / 2;
         u32::try_from(spare).unwrap_or(u32::MAX).max(1)
     }
 
-    /// Returns whether `node` is a voter or was chosen to become one, so that its maintenance takes a voter away.
+    /// Returns whether `node` is a voter or was chosen to become one, so that its maintenance takes
+    /// a voter away.
     pub fn is_or_will_be_voter(&self, node: NodeId) -> bool {
         let chosen = self.members.get(&node).is_some_and(|member| member.voter.is_some());
         chosen || self.is_voter(node)
@@ -201,21 +214,22 @@ impl ClusterState {
             .collect_set()
     }
 
-    /// Returns whether `node` may go while the voters in `away` are away. A server that does not vote always may.
+    /// Returns whether `node` may go while the voters in `away` are away. A server that does not
+    /// vote always may.
     pub fn can_voters_spare(&self, away: &BTreeSet<NodeId>, node: NodeId) -> bool {
         !self.is_or_will_be_voter(node)
             || has_room(self.voter_limit(), away, node)
             || mutant::active(Mutant::VotersIgnored)
     }
 
-    /// Returns the other nodes that read the balancers of the same groups as `node`. They are usually load balancers
-    /// themselves, so only one of them may be away for maintenance at once.
+    /// Returns the other nodes that watch balancers of the same groups as `node`. They are usually
+    /// load balancers themselves, so only one of them may be in maintenance at a time.
     pub fn other_watchers(&self, node: NodeId) -> BTreeSet<NodeId> {
         let watched = self.groups.values().filter(|group| group.watchers.contains(&node));
         watched.flat_map(Group::shared_watchers).filter(|it| *it != node).collect_set()
     }
 
-    /// Checks whether another reader of the same balancers is in maintenance.
+    /// Fails if another watcher of the same groups is in maintenance.
     pub(super) fn check_watcher_cap(&self, node: NodeId) -> Result<(), CommandRejection> {
         let in_maintenance = |node: &NodeId| self.is_in_maintenance(*node);
         match self.other_watchers(node).into_iter().find(in_maintenance) {
@@ -224,7 +238,8 @@ impl ClusterState {
         }
     }
 
-    /// Checks whether `node` may get a permit for maintenance, given the voters that do not report.
+    /// Checks that the voters can spare `node` for maintenance, given the voters that are
+    /// unreachable.
     pub(super) fn check_voter_cap(
         &self,
         node: NodeId,
@@ -236,7 +251,8 @@ impl ClusterState {
         spared.then_some(()).ok_or(CommandRejection::VotersAway(self.voter_limit()))
     }
 
-    /// Checks whether `node` may get a permit of `kind` for `purpose`, given the other unavailable members.
+    /// Checks whether `node` may get a permit of `kind` for `purpose`, given the other unavailable
+    /// members.
     pub(super) fn check_group_caps(
         &self,
         node: NodeId,

@@ -1,17 +1,23 @@
-//! Paths of a site that stay closed after a rollback. A person who goes back for a bug does not mean to publish them again.
+//! URL paths that stay closed to visitors after a rollback.
+//!
+//! A release can close paths of its site, such as `vendor`. An admin who rolls back because of a
+//! bug does not mean to publish them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::ClusterState;
 use baton_base::id::{GroupName, ReleaseId};
 
-/// Paths that are closed with each release, besides those that it names itself.
+/// For each release, the paths that later releases have closed. They apply in addition to the
+/// release's own list.
 pub type InheritedClosedPaths = BTreeMap<ReleaseId, BTreeSet<String>>;
 
 impl ClusterState {
-    /// Returns what the later releases close, for each release to which a group can go back.
+    /// Returns the paths that later releases close, for each release that the group can roll back
+    /// to.
     ///
-    /// Only completed rollouts count. A release that has closed the front page by mistake must not break its own way back.
+    /// Only completed rollouts count. A release that closes the front page by mistake must not
+    /// break its own rollback.
     pub fn inherited_closed_paths(&self, name: &GroupName) -> InheritedClosedPaths {
         let completed = self.groups.get(name).into_iter().flat_map(|group| &group.completed);
         let headers = completed.filter_map(|id| Some((*id, &self.releases.get(id)?.header)));

@@ -1,4 +1,8 @@
-//! Commands that the log can contain.
+//! The commands of the consensus log. Every change to the cluster state is one of them.
+//!
+//! A `person` field holds the name of the admin who submitted the command, for the audit log. An
+//! incarnation numbers the starts of a daemon, so that a late command from an earlier start can be
+//! rejected.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,17 +46,17 @@ pub enum ClusterCommand {
     Found {
         /// Public root key of the mesh.
         mesh: MeshId,
-        /// Name of the mesh, for people.
+        /// Human-readable name of the mesh.
         name: MeshName,
-        /// Founding node.
         founder: JoinCandidate,
         /// Level at which the mesh begins.
         #[serde(with = "codec::mesh_level")]
         level: Level,
     },
-    /// Admits a node as a member. Refused if the token is used up, or expired at the time in the log.
+    /// Admits a node as a member. Refused if the token is used up, or expired at the time in the
+    /// log.
     Admit(JoinCandidate),
-    /// Updates the addresses and the zone of the member that asks.
+    /// Updates the addresses and the zone of the submitting member.
     Describe {
         /// Addresses for other nodes.
         addresses: Vec<NodeAddress>,
@@ -62,28 +66,16 @@ pub enum ClusterCommand {
         #[serde(with = "Field::<5>")]
         zone: Option<Option<ZoneName>>,
     },
-    /// Announces that a member's daemon has started again. The incarnation must be higher than the last one.
-    Live {
-        /// New incarnation.
-        incarnation: Incarnation,
-    },
+    /// Announces that a member's daemon has started again. The incarnation must be higher than the
+    /// last one.
+    Live { incarnation: Incarnation },
     /// Selects a member to become a voter. The index of this entry becomes the voter's id.
-    AllotVoter {
-        /// Selected member.
-        node: NodeId,
-    },
+    AllotVoter { node: NodeId },
     /// Sets the policy of a group, and creates the group if necessary.
-    SetGroup {
-        /// Group to change.
-        group: GroupName,
-        /// Settings to change.
-        change: PolicyChange,
-        /// Person who gave the order.
-        person: String,
-    },
-    /// Adds the member that asks to a group, whose service it runs from now on. Creates the group if necessary.
+    SetGroup { group: GroupName, change: PolicyChange, person: String },
+    /// Adds the submitting member to a group, whose service it then runs. Creates the group if
+    /// necessary.
     JoinGroup {
-        /// Group to join.
         group: GroupName,
         /// Ports of the service. A member changes them by sending this command again.
         ports: Ports,
@@ -101,94 +93,76 @@ pub enum ClusterCommand {
     Decide(Decision),
     /// Lets the holder take its first disruptive step, if this entry reaches the holder in time.
     Begin {
-        /// Permit that begins. Only its holder may ask.
+        /// Permit to begin. Only its holder may submit this command.
         permit: PermitId,
-        /// Incarnation of the holder.
         incarnation: Incarnation,
         /// Number of this request.
         nonce: Nonce,
     },
     /// Closes a permit. The holder's service is back, or was never taken down.
-    Close {
-        /// Permit to close.
-        permit: PermitId,
-        /// Incarnation of the holder.
-        incarnation: Incarnation,
-        /// Proof that the permit may close.
-        proof: CloseProof,
-    },
+    Close { permit: PermitId, incarnation: Incarnation, proof: CloseProof },
     /// Reports that the holder could not bring the release into service.
     Fail {
-        /// Permit of the holder.
         permit: PermitId,
-        /// Incarnation of the holder.
         incarnation: Incarnation,
         /// Release that failed. The report is refused if the permit is for another release by now.
         release: ReleaseId,
-        /// Settings with which it failed. The same holds for them.
+        /// Settings with which it failed. The report is also rejected if the permit is for other
+        /// settings by now.
         #[serde(with = "Field::<4>")]
         settings: RevisionId,
-        /// Observed error, for people.
+        /// The observed error, as a message for admins.
         reason: String,
     },
-    /// Counts a new member from now on, because its service has proved ready for the first time. From a stale member, this
-    /// records the release that it has installed by itself.
+    /// Starts counting a new member, because its service has proved ready for the first time. From
+    /// a stale member, this records the release that the member has installed by itself.
     Enroll {
-        /// Group of the member.
         group: GroupName,
         /// Release that the member runs.
         release: ReleaseId,
         /// Last rollout of the group that the member knows of. Refused if there is a newer one.
         rollout: Option<RolloutId>,
-        /// Incarnation of the member.
         incarnation: Incarnation,
     },
-    /// Steers a rollout, by order of a person.
+    /// Pauses, resumes, promotes, aborts or rolls back a rollout at an admin's request.
     Steer {
-        /// Group of the rollout.
         group: GroupName,
-        /// Rollout that the order is for. A late order does not affect the next rollout.
+        /// Rollout that the command is for, so that a late command does not affect the next
+        /// rollout.
         rollout: RolloutId,
-        /// Index of the stage in the policy. A repeated `Promote` does not promote the next stage as well.
+        /// Index of the stage in the policy. A repeated `Promote` does not promote the next stage
+        /// as well.
         stage: usize,
-        /// Order to carry out.
         order: RolloutOperation,
-        /// Person who gave the order.
         person: String,
     },
-    /// Closes a permit whose holder cannot close it, by order of a person.
+    /// Closes a permit at an admin's request, when its holder cannot close it.
     Override {
-        /// Permit to close.
         permit: PermitId,
-        /// Phase of the permit that the person saw. Refused if it has changed, as the holder may be back.
+        /// Phase of the permit that the admin saw. Rejected if the phase has changed, because the
+        /// holder may be back.
         phase: PermitPhase,
-        /// Statement that the node is powered off or out of the balancer. Required once the permit has begun.
+        /// Statement that the node is powered off or out of the balancer. Required once the permit
+        /// has begun.
         fenced: bool,
-        /// Reason for the order, for the audit log.
+        /// The admin's reason, for the audit log.
         reason: String,
-        /// Person who gave the order.
         person: String,
     },
-    /// Removes a node from the mesh. An open permit of the node stays, and still counts against the cap.
-    Remove {
-        /// Node to remove.
-        node: NodeId,
-        /// Person who gave the order.
-        person: String,
-    },
-    /// Excludes a node that is unhealthy for long from a group's count, or includes it again.
+    /// Removes a node from the mesh. An open permit of the node stays, and still counts against the
+    /// cap.
+    Remove { node: NodeId, person: String },
+    /// Excludes a node that has long been unhealthy from a group's count, or includes it again.
     Quarantine {
-        /// Group of the node.
         group: GroupName,
-        /// Node to exclude or include.
         node: NodeId,
         /// `true` starts the quarantine, `false` ends it.
         on: bool,
-        /// Person who gave the order.
         person: String,
     },
-    /// Registers or unregisters the member that asks as a watcher of a balancer in front of this group. Without
-    /// fresh reports from all watchers, no member of the group counts as available.
+    /// Registers or unregisters the submitting member as a watcher of one of this group's
+    /// balancers. Without fresh reports from all watchers, no member of the group counts as
+    /// available.
     WatchBalancer {
         /// Group behind the balancer. The group must exist.
         group: GroupName,
@@ -197,48 +171,44 @@ pub enum ClusterCommand {
         /// Incarnation of the member. An earlier one may have had another configuration.
         incarnation: Incarnation,
     },
-    /// Starts a rollout that restarts the service on each member, with the release that the group already has.
+    /// Starts a rollout that restarts the service on each member, with the release that the group
+    /// already has.
     Restart {
-        /// Group to restart.
         group: GroupName,
-        /// Group generation that the person saw, for compare-and-set.
+        /// Group generation that the admin saw, for compare-and-set.
         expected: Generation,
-        /// Person who gave the order.
         person: String,
         /// Only member to restart; `None` for all.
         only: Option<NodeId>,
     },
-    /// Reports which settings a member has changed since its service was started. A restart applies them.
+    /// Reports which settings a member has changed since its service was started. A restart applies
+    /// them.
     Outdated {
-        /// Group of the service.
         group: GroupName,
         /// Names of the changed settings; `None` if there are none.
         changed: Option<String>,
         /// Incarnation of the member. An earlier one may have had another configuration.
         incarnation: Incarnation,
     },
-    /// Removes the member that asks from a group. Its service no longer counts, and nothing happens to the process.
+    /// Removes the submitting member from a group. Its service stops counting, but the process is
+    /// left alone.
     LeaveGroup {
-        /// Group to leave.
         group: GroupName,
         /// Incarnation of the member. A later one may have joined again.
         incarnation: Incarnation,
-        /// Person who gave the order.
         person: String,
     },
     /// Settles a task that has failed or was interrupted, and continues its rollout.
     SettleTask {
-        /// Group of the rollout.
         group: GroupName,
-        /// Rollout that the person saw.
+        /// Rollout that the admin saw.
         rollout: RolloutId,
-        /// Name of the task.
         task: TaskName,
-        /// Permit under which the task had run last when the person saw it. Refused if it has run again since.
+        /// Permit of the task's last run that the admin saw. Rejected if the task has run again
+        /// since.
         permit: Option<PermitId>,
         /// `true` if its work is done, `false` if it is to run again.
         is_done: bool,
-        /// Person who gave the order.
         person: String,
     },
     /// Requests a permit for the maintenance of a server.
@@ -247,62 +217,51 @@ pub enum ClusterCommand {
         node: NodeId,
         /// Command to run, or another description of the work.
         work: String,
-        /// Person who gave the order.
         person: String,
         /// Boot that the work ends, if the work is a reboot.
         ends_boot: Option<BootId>,
-        /// Kind of the work; `None` below the third level, where its text tells.
+        /// Kind of the work. `None` below level 3, where the kind is derived from `work`.
         #[serde(with = "Field::<3>")]
         kind: Option<MaintenanceKind>,
     },
     /// Grants the permit for a maintenance that was requested.
     GrantMaintenance(MaintenanceGrant),
-    /// Reports the state of the work on a server. If the work is over, this returns the server, or withdraws the request.
+    /// Reports the state of the work on a server. If the work is over, this returns the server, or
+    /// withdraws the request.
     ReportWork {
-        /// Server of the maintenance.
         node: NodeId,
         /// Maintenance that the report is for. A late report does not affect the next one.
         maintenance: MaintenanceId,
-        /// New state.
         state: WorkState,
-        /// Person who gave the order.
         person: String,
     },
-    /// Announces the credential of a key. It replaces an older one of the same key, and so may revoke it.
+    /// Announces the credential of a key. It replaces an older one of the same key, and so may
+    /// revoke it.
     SetCredential {
         /// Credential that the root key has signed.
         credential: SignedCredential,
-        /// Person who gave the order.
         person: String,
     },
     /// Announces a join token, so that it can be listed and withdrawn before its first use.
     AnnounceToken {
         /// Grant that the root key has signed.
         grant: SignedGrant,
-        /// Person who made the token.
         person: String,
     },
-    /// Withdraws a join token. It admits nobody from then on.
-    WithdrawToken {
-        /// Token to withdraw.
-        token: KeyId,
-        /// Person who gave the order.
-        person: String,
-    },
+    /// Withdraws a join token, so that it admits no more servers.
+    WithdrawToken { token: KeyId, person: String },
     /// Lets a server take part in more groups than its join token allows.
     ExtendRights {
-        /// Server that gets the rights.
         node: NodeId,
         /// Additional rights.
         rights: ServerRights,
-        /// Person who gave the order.
         person: String,
     },
-    /// Records that a server goes on as the only voter. Removes the lost servers, and closes their permits.
+    /// Records that a server continues as the only voter. Removes the lost servers, and closes
+    /// their permits.
     TakeOver {
         /// Takeover that the root key has signed.
         takeover: SignedTakeover,
-        /// Person who gave the order.
         person: String,
     },
     /// Raises the level of the mesh. From then on, older daemons are refused.
@@ -313,7 +272,7 @@ pub enum ClusterCommand {
     RemoveGroup(#[serde(with = "Variant::<4>")] GroupRemoval),
     /// Records the crashes of a group's service, and which alarms are on.
     RecordHealth(#[serde(with = "Variant::<4>")] HealthRecord),
-    /// Sets the limits of one rollback.
+    /// Sets the limits for the current rollback.
     LimitRollback(#[serde(with = "Variant::<4>")] RollbackLimitsCommand),
     /// Starts a rollout for servers that serve another release than their group.
     CatchUp(#[serde(with = "Variant::<4>")] CatchUp),
@@ -328,7 +287,7 @@ pub enum ClusterCommand {
 }
 
 impl ClusterCommand {
-    /// Returns the texts that people wrote or will read.
+    /// Returns the free-text fields, whose length is limited.
     pub fn texts(&self) -> impl Iterator<Item = &str> {
         let (first, second) = match self {
             Self::SetGroup { person, .. }
@@ -382,7 +341,6 @@ pub struct JoinCandidate {
     pub zone: Option<ZoneName>,
     /// Addresses for other nodes.
     pub addresses: Vec<NodeAddress>,
-    /// Current incarnation.
     pub incarnation: Incarnation,
 }
 
@@ -407,21 +365,19 @@ pub enum RolloutDirection {
 /// Request for a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewRollout {
-    /// Group to update.
     pub group: GroupName,
-    /// Release to roll out.
     pub release: ReleaseId,
-    /// Group generation that the person saw, for compare-and-set.
+    /// Group generation that the admin saw, for compare-and-set.
     pub expected: Generation,
     /// Condition under which the group takes the release.
     pub direction: RolloutDirection,
     /// Whether the error guard leaves this rollout alone.
     #[serde(with = "Field::<4>")]
     pub skips_guard: bool,
-    /// Whether this rollout goes on without dead servers, and may restart the last one that serves.
+    /// Whether this rollout continues without dead servers, and may restart the last server that is
+    /// serving.
     #[serde(with = "Field::<6>")]
     pub allow_downtime: bool,
-    /// Person who gave the order.
     pub person: String,
 }
 
@@ -430,15 +386,18 @@ pub struct NewRollout {
 pub struct Decision {
     /// Rollout that was judged.
     pub rollout: RolloutId,
-    /// Generation of the group that was judged. If the generation has changed, the whole decision is refused.
+    /// Generation of the group that was judged. If the generation has changed, the whole decision
+    /// is refused.
     pub expected: Generation,
     /// Change of the rollout's state, if any.
     pub verdict: Option<RolloutVerdict>,
-    /// Last log entry that the coordinator knew. Grants are refused if a permit was closed later without a proof
-    /// that its holder serves: `unavailable` does not name the nodes that held a permit at that time.
+    /// Last log entry that the coordinator knew. Grants are rejected if a later entry closed a
+    /// permit without proof that its holder is serving, because `unavailable` omits the nodes that
+    /// held a permit at that time.
     pub judged_at: LogIndex,
-    /// Unavailable members (U) of every group that counts a member with a grant to restart. Holders of a permit for
-    /// the same group are left out, because they count anyway. In a large mesh they are nearly all of U.
+    /// Unavailable members (U) of every group in which a server is granted a restart. Holders of a
+    /// permit for the same group are omitted, because they count anyway. In a large mesh they are
+    /// nearly all of U.
     pub unavailable: BTreeMap<GroupName, BTreeSet<NodeId>>,
     /// Members that already run the rollout's release.
     pub found_on_target: BTreeSet<NodeId>,
@@ -446,7 +405,7 @@ pub struct Decision {
     pub grants: BTreeMap<NodeId, PermitKind>,
     /// Member that gets the permit for the next task of the rollout.
     pub task: Option<NodeId>,
-    /// Findings that stay with the rollout.
+    /// Observations to store with the rollout.
     #[serde(with = "Field::<4>")]
     pub findings: RolloutObservations,
 }
@@ -473,21 +432,21 @@ pub enum RolloutVerdict {
     Advance,
     /// Completes the rollout. Every member runs the release.
     Done,
-    /// Blocks the rollout until an obstacle is gone. The rollout then continues by itself.
+    /// Blocks the rollout until a blocker is gone. The rollout then continues by itself.
     Block {
-        /// Obstacle, and how to remove it.
+        /// The blocker, and how to remove it.
         reason: String,
-        /// Kind of that reason.
+        /// Machine-readable form of `reason`.
         #[serde(with = "Field::<6>")]
         hold: Option<HoldReason>,
     },
-    /// Continues a blocked rollout, because the obstacle is gone.
+    /// Continues a blocked rollout, because the blocker is gone.
     Unblock,
-    /// Pauses the rollout until a person decides.
+    /// Pauses the rollout until an admin decides.
     Pause {
         /// Reason of the pause, and what to do.
         reason: String,
-        /// Kind of that reason.
+        /// Machine-readable form of `reason`.
         #[serde(with = "Field::<6>")]
         hold: Option<HoldReason>,
     },
@@ -503,11 +462,13 @@ pub enum RolloutVerdict {
         /// Members whose green instances are proven ready.
         servers: BTreeSet<NodeId>,
     },
-    /// Takes the previous instances out of use, because the balancers are seen to send to their successors.
+    /// Takes the previous instances out of use, once the balancers send traffic to the new ones.
     CompleteSwitch,
-    /// Continues after a shared failure, or a rollback after its failed server has recovered. Servers that have failed meanwhile try again.
+    /// Continues after a shared failure, or continues a rollback whose failed server has recovered.
+    /// Servers that have failed meanwhile try again.
     Retry(#[serde(with = "Variant::<4>")] ()),
-    /// Returns this server to the previous release for a comparison. The grants of the decision lead there.
+    /// Returns this server to the previous release, so that both releases can be compared. The
+    /// decision's grants do that.
     Compare(#[serde(with = "Variant::<6>")] NodeId),
 }
 
@@ -517,7 +478,7 @@ impl HoldReason {
         RolloutVerdict::Block { reason, hold: Some(self) }
     }
 
-    /// Returns the verdict that pauses it.
+    /// Returns the verdict that pauses a rollout for a reason of this kind.
     pub fn pause(self, reason: String) -> RolloutVerdict {
         RolloutVerdict::Pause { reason, hold: Some(self) }
     }
@@ -544,7 +505,6 @@ impl fmt::Display for RolloutVerdict {
 }
 
 impl RolloutVerdict {
-    /// Returns the reason of the verdict, if it has one.
     pub fn reason(&self) -> Option<&String> {
         match self {
             Self::Block { reason, .. } | Self::Pause { reason, .. } | Self::Rollback { reason } => {
@@ -595,38 +555,41 @@ impl fmt::Display for RolloutOperation {
 /// Proof that a permit may close.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CloseProof {
-    /// Service is ready on this release. It has been for `min_healthy` without a restart, and the balancer uses it.
+    /// The service has been ready on this release for `min_healthy` without a restart, and the
+    /// balancer uses it.
     Ready {
         /// Release that runs.
         release: ReleaseId,
         /// Rollout that the proof is for. A later rollout may want the same release again.
         rollout: RolloutId,
-        /// Settings of the process. A rollback may want the same release with other ones.
+        /// Settings that the process runs with. A rollback may need the same release with other
+        /// settings.
         #[serde(with = "Field::<4>")]
         settings: RevisionId,
     },
-    /// Disk of the holder shows that no disruptive step was taken.
+    /// The holder's state on disk shows that it took no disruptive step.
     NeverBegan,
-    /// Service is ready as in [`CloseProof::Ready`], on any release. An earlier incarnation of the holder began, and
-    /// the present one has changed nothing.
+    /// The service is ready as in [`CloseProof::Ready`], on any release. An earlier incarnation of
+    /// the holder began the permit, and the current one has changed nothing.
     Serves {
         /// Release that runs.
         release: ReleaseId,
-        /// Nonce of the last `Begin` that the holder knows of. The proof is void if it has begun again since.
+        /// Nonce of the last `Begin` that the holder knows of. The proof is void if it has begun
+        /// again since.
         begun: Nonce,
     },
     /// Maintenance is over, and all services of the holder are ready as in [`CloseProof::Ready`].
     Restored,
-    /// Maintenance is over, and the holder has put its services back into use. Some are not ready. This closes the
-    /// permit only if a person has returned the server, or if it was ill before the work.
+    /// Maintenance is over, and the holder has put its services back into use, but some are not
+    /// ready. This closes the permit only if an admin has returned the server, or if the server was
+    /// unhealthy before the work.
     LeftUnready,
     /// Task has ended.
     TaskEnded(TaskOutcome),
-    /// Green instance has been ready on this release for `min_healthy` without a restart. It gets no traffic yet.
+    /// Green instance has been ready on this release for `min_healthy` without a restart. It gets
+    /// no traffic yet.
     Prepared {
-        /// Release of the green instance.
         release: ReleaseId,
-        /// Slot of the green instance.
         slot: Slot,
         /// Rollout that the proof is for.
         rollout: RolloutId,

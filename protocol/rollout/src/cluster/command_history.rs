@@ -1,4 +1,5 @@
-//! Orders that are in the log already. A copy of one has no further effect, whoever sends it and however late.
+//! Replay protection: the recent operator commands and their results. A duplicate of one has no
+//! further effect, whoever sends it and however late.
 
 use std::collections::VecDeque;
 
@@ -8,19 +9,18 @@ use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::signed_command::VerifiedCommand;
 use baton_base::id::{LogIndex, MaintenanceId, NodeId, RolloutId};
 
-/// Maximum number of orders that are remembered. An order that was given before the oldest of them is refused, as nobody can
-/// tell any more whether it is a copy.
+/// Maximum number of commands that are remembered. A command that was signed before the oldest of
+/// them is rejected, because it could be a replay.
 const COMMANDS_MAX: usize = 256;
 
-/// Last orders of operators.
+/// The most recent operator commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CommandHistory {
     orders: VecDeque<PastCommand>,
-    /// Last entry whose order was forgotten.
+    /// Index of the last command that was dropped from the history.
     forgotten: LogIndex,
 }
 
-/// Order with its result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct PastCommand {
     index: LogIndex,
@@ -28,7 +28,7 @@ struct PastCommand {
     result: PastCommandResult,
 }
 
-/// Result of an order, as far as a person who repeats the order needs it.
+/// As much of a command's result as is needed to respond to a duplicate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum PastCommandResult {
     Done,
@@ -38,13 +38,15 @@ enum PastCommandResult {
 }
 
 impl CommandHistory {
-    /// Returns the answer to a copy of an earlier order, or to an order that is too old to tell. Returns `None` for a new one.
+    /// Returns the response to a duplicate command, or to one that is too old to check. Returns
+    /// `None` for a new command.
     pub(super) fn previous_result(
         &self,
         index: LogIndex,
         verified: &VerifiedCommand,
     ) -> Option<Result<Vec<ClusterEvent>, CommandRejection>> {
-        // Such an order would never be too old, and copies of it could take effect again.
+        // A command that claims to follow a future entry would never become too old, so its
+        // duplicates could take effect again.
         if verified.after >= index {
             return Some(Err(CommandRejection::PossibleReplay));
         }
@@ -62,14 +64,12 @@ impl CommandHistory {
         })
     }
 
-    /// Returns whether an order with this hash was refused.
     pub(super) fn was_rejected(&self, hash: [u8; 32]) -> bool {
         self.orders
             .iter()
             .any(|past| past.hash == hash && past.result == PastCommandResult::Refused)
     }
 
-    /// Records the result of a new order.
     pub(super) fn record(
         &mut self,
         index: LogIndex,

@@ -1,4 +1,7 @@
-//! Control server: one that returns to the previous release while its rollout goes on, so that both releases can be compared.
+//! Comparing a release with its predecessor during a rollout.
+//!
+//! One server returns to the previous release while the rollout continues. It is called the
+//! control, as in an experiment.
 
 use crate::cluster::ClusterState;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
@@ -6,7 +9,7 @@ use crate::cluster::permit::Permit;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use baton_base::id::{GroupName, NodeId};
 
-/// Times that a server returns in one rollout.
+/// Maximum number of times that a server returns for a comparison in one rollout.
 pub const CONTROLS_MAX: u8 = 2;
 
 impl Rollout {
@@ -21,7 +24,8 @@ impl Rollout {
 }
 
 impl ClusterState {
-    /// Turns the open permit of `node` back, if it has one. Otherwise the same decision grants one.
+    /// Retargets the open permit of `node` to the previous release. If `node` has none, the same
+    /// decision grants one.
     pub(super) fn begin_control(
         &mut self,
         name: &GroupName,

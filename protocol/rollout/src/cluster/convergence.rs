@@ -1,7 +1,8 @@
-//! Stale servers: those that have missed a rollout or a rollback which has ended (rule Convergence of `docs/safety.md`).
+//! Catching up stale servers, which missed a rollout or rollback that has ended (rule Convergence
+//! of `docs/safety.md`).
 //!
-//! A stale server that has no users installs the group's release by itself, which takes nothing away. One that serves needs a
-//! permit, and so a rollout, which the leader starts.
+//! A stale server without traffic installs the group's release by itself, because that disrupts
+//! nothing. A stale server that is serving needs a permit, so the leader starts a catch-up rollout.
 
 use std::collections::BTreeSet;
 
@@ -17,22 +18,23 @@ use crate::cluster::task::{RolloutTask, TaskProgress};
 use baton_base::id::{Generation, GroupName, LogIndex, NodeId, ReleaseId};
 use baton_base::level::Level;
 
-/// Name that stands for a person in a rollout that the leader has begun.
+/// Shown in place of an admin's name for a rollout that the leader started.
 const CATCH_UP_AUTHOR: &str = "baton, for servers that had missed a rollout";
 
 /// Decision of the leader to bring stale servers to the group's release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatchUp {
-    /// Group of the servers.
     pub group: GroupName,
     /// Generation of the group that was judged.
     pub expected: Generation,
-    /// Servers that run another release. The log does not know that of one whose disk was restored.
+    /// Servers that run another release. They are listed because the log cannot know the release of
+    /// a server whose disk was restored.
     pub servers: BTreeSet<NodeId>,
 }
 
 impl Rollout {
-    /// Returns whether the rollout has ended with one release for all servers. An aborted one has not.
+    /// Returns whether the rollout has ended with one release for all servers. An aborted one has
+    /// not.
     pub fn is_settled(&self) -> bool {
         matches!(self.phase, RolloutPhase::Done | RolloutPhase::RolledBack { .. })
     }
@@ -44,7 +46,8 @@ impl Group {
         self.rollouts.last().is_some_and(Rollout::is_settled)
     }
 
-    /// Returns the tasks of the group's release that run on each server, and have not run on `node`.
+    /// Returns the tasks of the group's release that run on each server, and have not run on
+    /// `node`.
     pub fn missed_tasks(&self, node: NodeId) -> impl Iterator<Item = &RolloutTask> {
         self.tasks_on_each_server().filter(move |task| !task.servers.done.contains(&node))
     }
@@ -70,7 +73,8 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns the release with which `node` is to come back, if its service in the group `name` has no users now.
+    /// Returns the release that `node` should start with, if its service in the group `name`
+    /// currently has no traffic.
     pub fn desired_release(&self, name: &GroupName, node: NodeId) -> Option<ReleaseId> {
         let group = self.groups.get(name).filter(|_| self.level >= Level::FOURTH)?;
         let member = group.members.get(&node)?;
@@ -87,7 +91,8 @@ impl ClusterState {
         match member.standing {
             MemberState::New => group.installable(),
             _ if !group.is_stale(member.running) => rollback_target.or(member.running),
-            // The release must not meet a database that it has not migrated. Only a rollout runs tasks.
+            // The release must not meet a database that it has not migrated. Only a rollout runs
+            // tasks.
             _ if group.missed_tasks(node).next().is_some() => None,
             _ => rollback_target.or(group.stable),
         }
@@ -108,7 +113,7 @@ impl ClusterState {
         vec![ClusterEvent::GroupChanged(name.clone())]
     }
 
-    /// Rolls the release in service out again, for servers that serve another one.
+    /// Rolls out the group's stable release again, for servers that serve another one.
     pub(super) fn catch_up(
         &mut self,
         index: LogIndex,
@@ -141,7 +146,7 @@ impl ClusterState {
     }
 }
 
-/// Returns the tasks of `release`, as they are still to run on the members that are behind.
+/// Returns the per-server tasks of `release`, reset so that they run only on the stale members.
 fn catch_up_tasks(group: &Group, release: ReleaseId) -> Vec<RolloutTask> {
     let is_up_to_date = |node: &NodeId| {
         let member = group.members.get(node);

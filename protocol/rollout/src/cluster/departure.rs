@@ -1,4 +1,5 @@
-//! Servers that leave the mesh in peace. Unlike after a break-in, their join token stays valid for other servers.
+//! Servers that leave the mesh in an orderly way. Their join token stays valid for other servers,
+//! unlike that of a server that is removed after a break-in.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,25 +11,18 @@ use baton_base::id::NodeId;
 /// Step by which a server leaves the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Departure {
-    /// The member that asks has drained under a permit for maintenance, and leaves all its groups. It stays in the roster for
-    /// a moment, because a removed server is cut off before it hears of this entry.
-    Leave {
-        /// Person who gave the order.
-        person: String,
-    },
+    /// The submitting member has drained under a maintenance permit, and leaves all its groups. It
+    /// stays in the roster for a moment, because a removed server would be disconnected before it
+    /// learns of this entry.
+    Leave { person: String },
     /// The leader removes a member that has left.
     Complete(NodeId),
     /// An operator removes a member.
-    Dismiss {
-        /// Member to remove.
-        node: NodeId,
-        /// Person who gave the order.
-        person: String,
-    },
+    Dismiss { node: NodeId, person: String },
 }
 
 impl Departure {
-    /// Returns the server that goes, if the member `by` gives this command.
+    /// Returns the server that leaves when the member `by` submits this command.
     pub fn node(&self, by: NodeId) -> NodeId {
         match self {
             Self::Leave { .. } => by,
@@ -73,7 +67,8 @@ impl ClusterState {
             || CommandRejection::InvalidState("the server has not left its balancers".to_owned());
         let permit = self.permit_of(node).filter(has_drained).ok_or_else(undrained)?.id;
         self.permits.remove(&permit);
-        // A grant that was judged before this entry has counted the server in N.
+        // Grants decided before this entry still counted the server as a member, so they must be
+        // rejected.
         self.closed_unproven = self.applied;
         let member = self.member_mut(node)?;
         (member.has_left, member.voter) = (true, None);

@@ -1,4 +1,5 @@
-//! Consent to downtime for one rollout (rule Downtime of `docs/safety.md`). It gets a hotfix to the last server of a group.
+//! An admin's consent to downtime for one rollout (rule Downtime of `docs/safety.md`). With it, a
+//! hotfix can reach the last working server of a group.
 
 use crate::cluster::ClusterState;
 use crate::cluster::command::NewRollout;
@@ -10,7 +11,7 @@ use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 
 impl Group {
-    /// Returns whether a person has consented to downtime for the rollout under way.
+    /// Returns whether an admin has consented to downtime for the active rollout.
     pub fn has_downtime_consent(&self, level: Level) -> bool {
         level >= Level::SIXTH
             && self.active().is_some_and(|rollout| {
@@ -22,7 +23,8 @@ impl Group {
 impl ClusterState {
     /// Checks that the cap lets a new rollout restart any server.
     pub(super) fn check_cap(&self, group: &Group, new: &NewRollout) -> Result<(), CapError> {
-        // The rule Way back decides about the last server, also once the others have left the count.
+        // For a rollback, rule Way back decides whether the last server may restart, even after the
+        // others have stopped counting.
         let goes_back = self.level >= Level::SIXTH
             && group.members.len() > 1
             && group.rollback_candidates().any(|earlier| earlier == new.release);
@@ -32,7 +34,8 @@ impl ClusterState {
         }
     }
 
-    /// Lets a canary rollout with a consent go to its last stage once one server is left, because that server has all users.
+    /// Moves a canary rollout with consent to downtime to its last stage once only one server is
+    /// left, because that server gets all traffic anyway.
     pub(super) fn skip_canary_stages_if_alone(&mut self) -> Vec<ClusterEvent> {
         let mut events = Vec::new();
         for (name, group) in &mut self.groups {
@@ -50,8 +53,9 @@ impl ClusterState {
         events
     }
 
-    /// Names the command that gets `release` to the last server of a group whose other servers are silent or out of the count. Returns
-    /// `None` if more servers are left, or if the last one needs no consent.
+    /// Suggests the command that deploys `release` to the last server of a group whose other
+    /// servers are unreachable or not counted. Returns `None` if more servers are left, or if the
+    /// last one needs no consent to downtime.
     pub fn hotfix_advice(
         &self,
         (name, group): (&GroupName, &Group),

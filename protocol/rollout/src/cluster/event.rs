@@ -1,4 +1,4 @@
-//! Results of log entries: changes and refusals.
+//! The results of applying a log entry: the events that describe what changed, or a rejection.
 
 use crate::cluster::policy::CapError;
 use baton_base::id::{
@@ -17,7 +17,6 @@ pub enum ClusterEvent {
     VoterAllotted(VoterId, NodeId),
     /// Policy or members of a group changed.
     GroupChanged(GroupName),
-    /// New release was registered.
     ReleaseRegistered,
     /// Rollout was created or changed.
     RolloutChanged(RolloutId),
@@ -29,7 +28,7 @@ pub enum ClusterEvent {
     RunChanged(NodeId),
 }
 
-/// Reason why a command is refused. A refused command changes nothing.
+/// Why a command is rejected. A rejected command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommandRejection {
     /// Bytes in the log that are no command of this version.
@@ -43,33 +42,27 @@ pub enum CommandRejection {
     NeedsLevel {
         /// Lowest level that can read it.
         needed: Level,
-        /// Level of the mesh.
         present: Level,
     },
-    /// Mesh that is already founded.
     #[error("the mesh is founded already")]
     AlreadyFounded,
     /// Certificate or signature that is not valid.
     #[error("{0}")]
     Untrusted(String),
-    /// Credential that is older than the known one of the same key, or of one key too many.
+    /// The credential is older than the known one for the same key, or the mesh has too many keys.
     #[error(
         "the key was not added or changed: the mesh knows a newer state of it, or has its maximum of {CREDENTIALS_MAX} \
          keys; see baton credential list"
     )]
     Credential,
-    /// Token that has expired.
     #[error("the join token has expired; issue a new one with `baton token`")]
     TokenExpired,
-    /// Token that was withdrawn.
     #[error("the join token was withdrawn; make a new one with `baton token`")]
     TokenWithdrawn,
-    /// Token that has already admitted as many nodes as it may.
     #[error(
         "the join token has been used {0} times, which is all that it allows; issue a new one with `baton token`"
     )]
     TokenUsedUp(u32),
-    /// Name that another member has.
     #[error(
         "another node is called {0}: choose another `name` for this one; if that node is dead and this one \
          takes its place, say so on a server of the mesh: baton nodes replace {0}"
@@ -78,20 +71,20 @@ pub enum CommandRejection {
     /// Value over its limit.
     #[error("{0}")]
     Limit(String),
-    /// Command from a node that is not a member.
     #[error("not a member of this mesh")]
     NotMember,
-    /// Decision of a node that does not vote.
+    /// A node that is not a voter submitted a decision.
     #[error("this command is reserved for voters")]
     NotVoter,
-    /// Order of a server without an operator's key. The text is the option that gives a key the missing right.
+    /// An operator command came from a server without an operator key. The text is the CLI option
+    /// that gives a key the missing right.
     #[error(
         "this server has no key that may give this order; give the order on a server that has one, or make a key where the \
          mesh was founded (baton credential new NAME {0}) and store it here (baton credential use). If that server is lost: \
          baton recover"
     )]
     NoOperator(String),
-    /// Release that is deployed only once, and had a rollout already.
+    /// The release may be deployed only once, and has already had a rollout.
     #[error("{0} was deployed before, and is not deployed again by itself")]
     AlreadyDeployed(Version),
     /// Group in which a server may not take part.
@@ -100,44 +93,39 @@ pub enum CommandRejection {
          {server} {option}"
     )]
     GroupNotAllowed {
-        /// Name of the server.
         server: NodeName,
         /// Option that gives the missing right.
         option: String,
     },
-    /// Group that a server's configuration still names.
+    /// The group was removed, but a server's configuration still names it.
     #[error(
         "the group {0} was removed: delete [groups.{0}] from this server's node.toml, and run: baton config reload. To create the group anew: \
          baton group set {0}"
     )]
     GroupRemoved(GroupName),
-    /// Order signed by a key without the right for it.
+    /// The key that signed the command lacks the required right.
     #[error(
         "the key {key} of this server may sign {rights}, and not this order; where the mesh was founded, make a key with \
          the old rights and the new one (baton credential new NAME {option} ...), and store it here in place of {key}: \
          baton credential use. If the founding server is lost: baton recover"
     )]
     MissingRight {
-        /// Key that signed the order.
         key: KeyName,
-        /// Rights of that key.
         rights: String,
         /// Option that gives a key the missing right.
         option: String,
     },
-    /// Order signed by a key that was revoked.
     #[error(
         "the key {0}, which signed the order, was revoked; give the order on another server, or store a new key here: \
          baton credential use"
     )]
     RevokedOperator(KeyName),
-    /// Order signed by a key that has expired.
     #[error(
         "the key {0}, which signed the order, has expired; make a new one where the mesh was founded \
          (baton credential new NAME), and store it here: baton credential use"
     )]
     ExpiredOperator(KeyName),
-    /// Copy of an order that was refused, or an order that is so old that it may be a copy.
+    /// The operator command is a duplicate of a rejected one, or so old that it may be a replay.
     #[error(
         "the order is a copy, or was given too long ago; see baton status, and give it again if it was not carried out"
     )]
@@ -151,24 +139,24 @@ pub enum CommandRejection {
     /// Change that would make the policy invalid.
     #[error("{0}")]
     Policy(String),
-    /// Cap that allows nobody to go.
+    /// The cap lets no member go out of service.
     #[error(transparent)]
     Cap(#[from] CapError),
-    /// Maintenance of a server that reads a balancer, while another reader of the same group is in maintenance.
+    /// A watcher may not enter maintenance while another watcher of the same group is in
+    /// maintenance.
     #[error("{0} is in maintenance, and both servers read the balancers of a group")]
     WatcherInMaintenance(String),
     /// Permit that would exceed the cap.
     #[error("the cap of {group} is used up: {limit} may be out of service")]
     CapUsedUp {
-        /// Group whose cap is used up.
         group: GroupName,
         /// Number of members that may be out of service at once (k).
         limit: u32,
     },
-    /// Permit beside the first server of a rollout, which has not proved ready yet.
+    /// No second permit is granted until the first server of a rollout has proved ready.
     #[error("the first server of {0} goes alone: no other one has proved ready on this release")]
     FirstGoesAlone(GroupName),
-    /// Permit to restart without evidence about the other members.
+    /// A restart was granted without health reports about the other members.
     #[error("no evidence of who is available")]
     NoHealthReports,
     /// Rollout that conflicts with another one under way.
@@ -176,18 +164,12 @@ pub enum CommandRejection {
         "rollout {rollout} of {group} is under way: wait for it (baton rollout status -g {group} --wait), or stop \
          it (baton rollout abort -g {group})"
     )]
-    Conflict {
-        /// Rollout that is under way.
-        rollout: RolloutId,
-        /// Group of the rollout.
-        group: GroupName,
-    },
+    Conflict { rollout: RolloutId, group: GroupName },
     /// New release in a freeze window.
     #[error(
         "{group} takes no new release in its freeze window {window}. Wait for its end, or on a server: baton deploy --ignore-freeze"
     )]
     Frozen {
-        /// Group of the rollout.
         group: GroupName,
         /// Window and its time zone.
         window: String,
@@ -195,9 +177,9 @@ pub enum CommandRejection {
     /// Request for a server that is in maintenance already, or waits for it.
     #[error("the server is in maintenance already, for {person}: {work}")]
     InMaintenance {
-        /// Description of the present work.
+        /// Description of the current work.
         work: String,
-        /// Person who ordered it.
+        /// Admin who requested it.
         person: String,
     },
     /// Copy of an earlier request for maintenance, or one that a later request has overtaken.
@@ -209,12 +191,13 @@ pub enum CommandRejection {
     /// Maintenance of a voter while too many others are away.
     #[error("{0} of the voters may be away at once, and so many are")]
     VotersAway(u32),
-    /// Decision or order about a group that has changed since.
+    /// The group has changed since the decision or command was made.
     #[error(
         "somebody changed the group at the same time (generation {0}); check baton status and repeat"
     )]
     Stale(Generation),
-    /// Grant that was judged before a permit closed without a proof. The former holder may be unhealthy.
+    /// The grant was decided before a permit closed without proof. The former holder may be
+    /// unhealthy.
     #[error("a permit was closed at {0} without a proof, and it was judged before; look again")]
     JudgedTooEarly(LogIndex),
     /// Version that another release of the service has already.
@@ -228,19 +211,19 @@ pub enum CommandRejection {
     /// Release that no member has.
     #[error("{0}")]
     NotHeld(String),
-    /// Release whose expiry date has passed.
     #[error("the release has expired; seed it again")]
     ReleaseExpired,
-    /// Order that is impossible in the present state.
+    /// The command is not possible in the current state.
     #[error("{0}")]
     InvalidState(String),
     /// Permit that the sender does not hold, or that is in another phase.
     #[error("permit {0} is not open for this")]
     Permit(PermitId),
-    /// Override without the statement that the node is fenced. The statement is required once the permit has begun.
+    /// Override without the statement that the node is fenced. The statement is required once the
+    /// permit has begun.
     #[error("permit {0} has begun: say --fenced if the node is powered off or out of the balancer")]
     NotFenced(PermitId),
-    /// Override of a permit whose holder has begun, or begun again, since the order was given.
+    /// The holder has begun the permit, or begun it again, since the admin submitted the override.
     #[error("permit {0} has moved on meanwhile; look again: `baton permits`")]
     PermitPhaseChanged(PermitId),
 }

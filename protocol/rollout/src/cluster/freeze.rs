@@ -1,4 +1,5 @@
-//! Freeze windows: times at which a group takes no new release. The leader's wall clock decides, as the log records it.
+//! Freeze windows: times at which a group takes no new release. The leader's wall clock decides, as
+//! the log records it.
 
 use core::fmt;
 use core::str::FromStr;
@@ -54,7 +55,8 @@ impl FreezeWindow {
     }
 }
 
-/// Returns whether `now` is within a span that repeats. An end before the start lies in the next day or week.
+/// Returns whether `now` is within a span that repeats. An end before the start lies in the next
+/// day or week.
 fn is_within<T: Ord>(start: T, now: T, end: T) -> bool {
     if start < end { (start..end).contains(&now) } else { !(end..start).contains(&now) }
 }
@@ -62,10 +64,10 @@ fn is_within<T: Ord>(start: T, now: T, end: T) -> bool {
 /// Text that is not a valid freeze window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ParseWindowError {
-    /// The text lacks the sign between its start and its end.
+    /// The text has no `..` between its start and its end.
     #[error("a freeze window has a start and an end, {EXAMPLES}")]
     NoSpan,
-    /// The start or the end is no time, or they are of different kinds.
+    /// The start or the end is not a valid time, or the two have different formats.
     #[error(
         "write the start and the end in the same way, with times and dates that exist, {EXAMPLES}"
     )]
@@ -172,7 +174,7 @@ impl From<FreezeWindow> for String {
 }
 
 impl Group {
-    /// Names the freeze window that the group is in, with its time zone.
+    /// Describes the freeze window that the group is in, with its time zone.
     pub fn freeze_at(&self, now: UnixTime) -> Option<String> {
         let zone = &self.policy.time_zone;
         if let Some(Suspension { since, person, reason, .. }) =
@@ -188,7 +190,8 @@ impl Group {
         Some(format!("{window} ({})", zone.name))
     }
 
-    /// Names the freeze window that holds back a release. No window holds back a restart or the way back.
+    /// Describes the freeze window that holds back `release`. A release that the group has
+    /// completed is never held back, so restarts and rollbacks pass.
     pub fn freeze_for(&self, release: ReleaseId, now: UnixTime) -> Option<String> {
         self.freeze_at(now).filter(|_| !self.completed.contains(&release))
     }

@@ -15,13 +15,14 @@ pub struct GatedStage {
     pub rollout: RolloutId,
     /// Index of the stage in the policy.
     pub stage: usize,
-    /// Number of times that a person resumed the rollout. Each time, the gates are measured anew.
+    /// Number of times that an admin has resumed the rollout. Each time, the gates are measured
+    /// again.
     pub resumed: u32,
 }
 
 impl Group {
-    /// Returns the gates that decide about the rollout under way. A release that the group has completed before needs
-    /// none: no gate may stop the way back from a bad release, or a restart.
+    /// Returns the gates that apply to the active rollout. A release that the group has completed
+    /// before has none, because a gate must never stop a rollback or a restart.
     pub fn active_gates(&self) -> &[GateName] {
         let is_proven = self.active().is_some_and(|it| self.completed.contains(&it.release));
         if is_proven { &[] } else { &self.policy.gates }
@@ -29,8 +30,8 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns whether all servers of the current stage run the release, and others are left for the next one. In a
-    /// blue-green rollout, green must have started on all servers.
+    /// Returns whether all servers of the current stage run the release, and others are left for
+    /// the next one. In a blue-green rollout, green must have started on all servers.
     pub fn is_stage_complete(&self, group: &Group) -> bool {
         let Some(rollout) = group.active().filter(|it| !it.is_rolling_back()) else { return false };
         if self.permits.values().any(|permit| permit.belongs_to(rollout.id)) {
@@ -46,7 +47,7 @@ impl ClusterState {
         outdated > 0 && group.counted().count() - outdated >= group.stage_quota(rollout.stage)
     }
 
-    /// Returns the stage of a group's rollout, if gates decide about the next one.
+    /// Returns the current stage of the group's rollout, if the rollout waits for gates to pass.
     pub fn gated_stage(&self, group: &Group) -> Option<GatedStage> {
         let rollout = group
             .active()
@@ -59,7 +60,7 @@ impl ClusterState {
         })
     }
 
-    /// Returns the stages that wait for gates, with these.
+    /// Returns each stage that waits for gates, together with those gates.
     pub fn gated_stages(&self) -> GatedStages {
         let gated = self.groups.iter().filter_map(|(name, group)| {
             Some((name.clone(), (self.gated_stage(group)?, group.active_gates().to_vec())))

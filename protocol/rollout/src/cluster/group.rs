@@ -1,4 +1,7 @@
-//! Groups: the nodes that run one service, and their policy.
+//! Groups. A group is the set of nodes that run one service, with its policy and its rollouts.
+//!
+//! Only counted members (N in `docs/safety.md`) make up the size of a group for the cap. New,
+//! quarantined and absent members do not count.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,41 +33,39 @@ use baton_base::text;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_spec::task::TaskTime;
 
-/// Number of earlier releases that members keep for a rollback, besides the current one. This covers about a week
-/// of work, and the disks hold some more releases anyway.
+/// Number of earlier releases that members keep for a rollback, besides the current one. This
+/// covers about a week of work, and the disks hold a few more releases anyway.
 const ROLLBACK_TARGETS_MAX: usize = 5;
 
-/// Maximum number of stages in a policy.
 const STAGES_MAX: usize = 32;
 
-/// Maximum number of gates in a policy.
 const GATES_MAX: usize = 16;
 
-/// Maximum number of freeze windows in a policy.
 const FREEZE_WINDOWS_MAX: usize = 64;
 
 /// Group of nodes that run the same service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
-    /// Rules for rollouts on this group.
     pub policy: Policy,
-    /// Number that grows with each change of the policy, the members, the watchers or a rollout's phase.
+    /// Number that grows with each change of the policy, the members, the watchers or a rollout's
+    /// phase.
     pub generation: Generation,
-    /// Nodes that run the service.
     pub members: Arc<BTreeMap<NodeId, GroupMember>>,
-    /// Service of the group, set by its first rollout or by a person.
+    /// Service of the group, set by its first rollout or by an admin.
     pub service: Option<ServiceName>,
     /// Last release that a rollout completed.
     pub stable: Option<ReleaseId>,
-    /// Releases that rollouts completed, oldest first. Going back to one of them needs no new signature.
+    /// Releases that rollouts have completed, oldest first. A rollback to one of them needs no new
+    /// signature.
     pub completed: Vec<ReleaseId>,
-    /// Highest sequence that a rollout completed.
+    /// Highest release sequence number that a rollout has completed.
     pub sequence: Option<Sequence>,
     /// Rollouts, oldest first. Only the last one can be under way.
     pub rollouts: Vec<Rollout>,
-    /// Release of the last rollout that a push has started. No other push starts a rollout of it, however long ago that was.
+    /// Release of the last rollout that a git push has started. No later push starts another
+    /// rollout of this release.
     pub followed: Option<ReleaseId>,
-    /// Members that read the balancers in front of the group.
+    /// Members that watch the group's balancers, and report where those send traffic.
     pub watchers: BTreeSet<NodeId>,
     /// Scheduled jobs.
     #[serde(with = "Field::<4>")]
@@ -72,7 +73,8 @@ pub struct Group {
     /// Crashes and alarms.
     #[serde(with = "Field::<4>")]
     pub health: GroupHealth,
-    /// Whether `stable` is a release of files, which every server can replace by a switch.
+    /// Whether `stable` consists of files only, so that every server can replace it without a
+    /// restart.
     #[serde(with = "Field::<4>")]
     pub switches_files: bool,
     /// Definition, variables and secrets.
@@ -81,7 +83,8 @@ pub struct Group {
     /// Balancers that are off or lost, and the certificates of each.
     #[serde(with = "Field::<5>")]
     pub balancers: Balancers,
-    /// Whether a deployment stops before it would discard a database in a container. Groups from before the sixth level get a warning.
+    /// Whether a deployment stops before it would discard a database in a container. Groups created
+    /// before level 6 only get a warning.
     #[serde(with = "Field::<6>")]
     pub protects_databases: bool,
 }
@@ -89,7 +92,7 @@ pub struct Group {
 /// State of a node as a member of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupMember {
-    /// Whether the member counts.
+    /// The member's state, which decides whether it counts.
     pub standing: MemberState,
     /// Release on which the member last proved ready, or to which it was switched.
     pub running: Option<ReleaseId>,
@@ -99,23 +102,26 @@ pub struct GroupMember {
     pub green_slot: Slot,
     /// Ports that the member reported.
     pub ports: Ports,
-    /// Names of the settings that the node has changed since the service was started. A restart applies them.
+    /// Names of the settings that have changed on the node since the service was started. A restart
+    /// applies them.
     pub outdated: Option<String>,
 }
 
-/// Ports of a member's service, as far as its configuration names them. Balancers are configured with them.
+/// Ports of a member's service, as far as its configuration names them. Balancers are configured
+/// with them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ports {
     /// Port of the service.
     pub service: Option<u16>,
     /// Port of the node's agent check.
     pub agent_check: Option<u16>,
-    /// Way to the second slot, if the member has one.
+    /// How the second slot is reached, if the member has one.
     pub side_by_side: Option<SideBySide>,
 }
 
 impl Ports {
-    /// Returns whether each slot is a server of its own in the balancers.
+    /// Returns whether the second slot has its own port, so that balancers see each slot as a
+    /// separate server.
     pub fn has_second_port(self) -> bool {
         matches!(self.side_by_side, Some(SideBySide::Port(_)))
     }
@@ -200,7 +206,8 @@ impl Group {
         self.present().any(|other| other != node)
     }
 
-    /// Returns the members that count now or will count: all except the quarantined and the absent ones.
+    /// Returns the members that count now or will count: all except the quarantined and the absent
+    /// ones.
     pub fn present(&self) -> impl Iterator<Item = NodeId> {
         let present = |(_, member): &(&NodeId, &GroupMember)| {
             matches!(member.standing, MemberState::New | MemberState::Counted)
@@ -208,7 +215,7 @@ impl Group {
         self.members.iter().filter(present).map(|(node, _)| *node)
     }
 
-    /// Returns the number of members in a stage and those before it, rounded up.
+    /// Returns how many members must be updated by the end of `stage`, rounded up.
     pub fn stage_quota(&self, stage: usize) -> usize {
         let total = self.counted().count();
         let share = self.policy.stages.get(stage).copied().unwrap_or(100);
@@ -233,8 +240,9 @@ impl Group {
         self.rollouts.last_mut().filter(|rollout| !rollout.phase.is_over())
     }
 
-    /// Returns whether no member has proved yet that it can run the release of the rollout under way. Until then,
-    /// the first server goes alone. A release that the group completed earlier is proven, except for a restart.
+    /// Returns whether no member has yet proved that it can run the active rollout's release. Until
+    /// one has, only one server is updated. A release that the group completed earlier counts as
+    /// proven, except for a restart.
     pub fn awaits_first_proof(&self) -> bool {
         if mutant::active(Mutant::FirstNotAlone) {
             return false;
@@ -250,14 +258,15 @@ impl Group {
         })
     }
 
-    /// Returns the release that a member without a permit installs: the stable one, or that of the first rollout, once
-    /// its tasks are done.
+    /// Returns the release that a member without a permit installs: the stable one, or that of the
+    /// first rollout, once its tasks are done.
     pub fn installable(&self) -> Option<ReleaseId> {
         let first = self.active().filter(|rollout| rollout.next_task(TaskTime::Before).is_none());
         self.stable.or_else(|| first.map(|rollout| rollout.release))
     }
 
-    /// Returns the release to which the group is going back, after a failure or by an order.
+    /// Returns the release that the group is rolling back to, after a failure or at an admin's
+    /// request.
     pub fn returns_to(&self) -> Option<ReleaseId> {
         let is_back = |rollout: &&Rollout| {
             rollout.is_rolling_back()
@@ -266,15 +275,16 @@ impl Group {
         self.active().filter(is_back)?.target()
     }
 
-    /// Returns the releases that were in service before the present one, latest first. The group can go back to
-    /// them as long as its members keep them.
+    /// Returns the releases that were in service before the current one, latest first. The group
+    /// can roll back to them as long as its members keep them.
     pub fn rollback_candidates(&self) -> impl Iterator<Item = ReleaseId> {
         let earlier = self.completed.iter().rev().filter(|release| self.stable != Some(**release));
         earlier.take(ROLLBACK_TARGETS_MAX).copied()
     }
 
-    /// Returns the release to which a rollback of the last rollout goes. A repeated rollback must not bring back the release
-    /// from which the first one has saved the group. A restart changes no release, so the rollout before it counts.
+    /// Returns the release that a rollback of the last rollout leads to. A repeated rollback must
+    /// not bring back the release that the first rollback removed. Restarts change no release, so
+    /// they are skipped.
     pub fn rollback_target(&self) -> Option<ReleaseId> {
         let changes = |rollout: &Rollout| {
             (rollout.previous.is_some() && !rollout.restart)
@@ -284,7 +294,7 @@ impl Group {
         let (earlier, [last, restarts @ ..]) = self.rollouts.split_at_checked(at)? else {
             return None;
         };
-        // After a rollout that was aborted, a restart has brought the previous release back already.
+        // After an aborted rollout, a restart has already brought the previous release back.
         if !restarts.is_empty() && last.phase != RolloutPhase::Done {
             return None;
         }
@@ -295,7 +305,8 @@ impl Group {
         last.previous.filter(|_| !last.is_rolling_back() && !has_returned)
     }
 
-    /// Returns the direction of a rollout that may go either way: back if the group can return to the release, else forward.
+    /// Returns the direction of a rollout to `release`: back if it is a rollback candidate, forward
+    /// otherwise.
     pub fn direction_to(&self, release: ReleaseId) -> RolloutDirection {
         match self.rollback_candidates().any(|earlier| earlier == release) {
             true => RolloutDirection::Back,
@@ -303,7 +314,8 @@ impl Group {
         }
     }
 
-    /// Lets the group take releases of `service` from now on. Each service numbers its releases by itself.
+    /// Switches the group to `service`. Each service has its own sequence numbers, so the group's
+    /// sequence is recomputed.
     pub(super) fn set_service(
         &mut self,
         service: &ServiceName,
@@ -323,8 +335,9 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns the release of this version that a group has had, for an order to go back. Two services may both have the version:
-    /// the release that served before the last rollout comes first, and then one of the present service.
+    /// Finds an earlier release of the group by its version, for a rollback. Two services may have
+    /// the same version. The release that served before the last rollout wins, and then a release
+    /// of the current service.
     pub fn earlier_release(&self, name: &GroupName, version: &str) -> Option<ReleaseId> {
         let group = self.groups.get(name)?;
         let header = |release: &ReleaseId| self.releases.get(release).map(|it| &it.header);
@@ -358,7 +371,7 @@ impl ClusterState {
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])
     }
 
-    /// Checks a group that has got another policy.
+    /// Validates `group` after a change of its policy.
     pub(super) fn check_new_policy(
         &self,
         name: &GroupName,
@@ -367,7 +380,8 @@ impl ClusterState {
         check_policy(&group.policy)?;
         let before = self.groups.get(name).map(|before| before.policy.clone()).unwrap_or_default();
         match group.planned_limit(self.level) {
-            // A sole server needs consent to an update, and none to a setting that leaves the cap alone.
+            // A sole server needs consent to downtime for an update, but not for a policy change
+            // that leaves the cap alone.
             Err(CapError::SingleServer)
                 if self.level >= Level::FIFTH
                     && group.policy.max_unavailable == before.max_unavailable => {}
@@ -404,7 +418,7 @@ impl ClusterState {
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])
     }
 
-    /// Removes `node` from a group. With an open permit it stays, because its service may be out of action.
+    /// Removes `node` from a group. Fails while it holds a permit, because its service may be down.
     pub(super) fn leave_group(
         &mut self,
         name: &GroupName,
@@ -498,8 +512,9 @@ impl ClusterState {
         if member.standing != MemberState::New {
             return Ok(self.record_catch_up(name, node, release));
         }
-        // The release to install has changed since the member sent this. A new member needs no permit to install a
-        // release, so it may have stopped its service already. Counting it now would exceed the cap.
+        // The release to install has changed since the member sent this. A new member needs no
+        // permit to install a release, so it may have stopped its service already. Counting it now
+        // would exceed the cap.
         if last != rollout || installable.is_some_and(|it| it != release) {
             return Err(CommandRejection::InvalidState(format!(
                 "{release} is not what {name} installs now"
@@ -510,8 +525,9 @@ impl ClusterState {
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])
     }
 
-    /// Refuses a holder of a permit that is not for the service of this group, such as one for maintenance. If it came to count in
-    /// this group, D would grow without a check of the cap.
+    /// Fails if `node` holds a permit that is not for this group's service, such as one for
+    /// maintenance. If the node started to count in this group, the disrupted set D would grow
+    /// without a check of the cap.
     fn check_may_start_counting(
         &self,
         name: &GroupName,

@@ -1,6 +1,7 @@
-//! Removal of a group. Its servers then stop the service, each as soon as it hears of the removal.
+//! Removing a group. Each of its servers stops the service as soon as it learns of the removal.
 //!
-//! The name stays in the log. Otherwise each server whose `node.toml` still names the group would found it again at once.
+//! The group's name stays in the log. Otherwise any server whose `node.toml` still names the group
+//! would create it again at once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,20 +16,16 @@ use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::limits::GROUPS_MAX;
 
-/// Releases of removed groups that the log remembers, for the servers that are off.
+/// Maximum number of releases of removed groups that the log remembers, for servers that are off at
+/// the time.
 const ABANDONED_MAX: usize = 256;
 
 /// Command about the removal of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupRemoval {
     /// Removes the group with its rollouts, permits and jobs.
-    Order {
-        /// Group to remove.
-        group: GroupName,
-        /// Person who gave the order.
-        person: String,
-    },
-    /// States that the member that asks has stopped the service of the removed group.
+    Order { group: GroupName, person: String },
+    /// Reports that the submitting member has stopped the service of the removed group.
     Cleared(GroupName),
 }
 
@@ -61,7 +58,8 @@ impl ClusterState {
         if self.level >= Level::SIXTH {
             self.abandon_releases(&group);
         }
-        // A new group of this name has other secrets and users.
+        // A new group with the same name has other secrets and users, so no server stays admitted
+        // to it.
         Arc::make_mut(&mut self.members)
             .values_mut()
             .for_each(|it| _ = it.admitted_to.remove(name));
@@ -74,7 +72,8 @@ impl ClusterState {
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])
     }
 
-    /// Forgets the releases of a removed group, unless another group has had them or could get them next.
+    /// Forgets the releases of a removed group, unless another group has had them or could get them
+    /// next.
     fn abandon_releases(&mut self, removed: &Group) {
         let had = |group: &Group| {
             group
@@ -101,13 +100,13 @@ impl ClusterState {
         self.abandoned.drain(..self.abandoned.len().saturating_sub(ABANDONED_MAX));
     }
 
-    /// Returns the releases that have gone with their groups.
+    /// Returns the releases that were removed together with their groups.
     pub fn abandoned(&self) -> &[ReleaseId] {
         &self.abandoned
     }
 
-    /// Checks that a server may join a group. A person must have created a removed group anew, and the server must have stopped
-    /// the earlier service.
+    /// Checks that a server may join a group. After a removal, an admin must have created the group
+    /// again, and the server must have stopped the earlier service.
     ///
     /// # Errors
     /// The group was removed, or the server was taken out of it.
@@ -124,7 +123,8 @@ impl ClusterState {
         }
     }
 
-    /// Returns each removed group with the members that have not stopped its service yet, if there are any.
+    /// Returns each removed group with the members that have not stopped its service yet, if there
+    /// are any.
     pub fn pending_group_removals(&self) -> impl Iterator<Item = (&GroupName, BTreeSet<NodeId>)> {
         self.removed_groups.iter().filter_map(|(name, remaining)| {
             let remaining =

@@ -1,6 +1,7 @@
-//! Health of a group's service, as the leader has recorded it: crashes, and alarms for people.
+//! The health of a group's service as the leader has recorded it: crashes, and alarms for admins.
 //!
-//! It is in the log so that every node finds the same events, and a new leader goes on where the last one was.
+//! It is kept in the log so that every node derives the same events, and a new leader continues
+//! where the last one stopped.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,17 +19,17 @@ use baton_base::time::UnixTime;
 
 /// Number of crashes that a group remembers, and that one entry records.
 pub const CRASHES_MAX: usize = 32;
-/// Seconds for which a crash counts toward a crash loop.
+/// How long a crash counts toward a crash loop.
 pub const CRASH_LOOP_WINDOW_SECS: u64 = 600;
-/// Seconds after the end of a rollout in which a rise of errors is put down to it.
+/// How long after the end of a rollout a rise in errors is attributed to that rollout.
 pub const BLAME_WINDOW_SECS: u64 = 1_800;
-/// Number of crashes that are a loop, on whichever servers.
+/// Number of crashes, across all servers, that make a crash loop.
 const CRASH_LOOP_THRESHOLD: u32 = 3;
 
 /// Recorded health of a group's service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupHealth {
-    /// Alarms that are on.
+    /// Active alarms.
     pub alarms: BTreeMap<AlarmKind, Alarm>,
     /// Latest crashes, the oldest first.
     pub crashes: VecDeque<Crash>,
@@ -51,25 +52,24 @@ pub enum AlarmKind {
     ManyErrors,
 }
 
-/// Alarm that is on.
+/// An active alarm.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
     /// Entry that has raised the alarm.
     pub index: LogIndex,
     /// Time of that entry.
     pub at: UnixTime,
-    /// Finding at that time, in one line.
+    /// What was observed at that time, in one line.
     pub finding: String,
 }
 
-/// Crashes of one server's service since the record before.
+/// Crashes of one server's service since the previous record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Crash {
     /// Entry that has recorded them.
     pub index: LogIndex,
     /// Time of that entry.
     pub at: UnixTime,
-    /// Server of the service.
     pub node: NodeId,
     /// Number of the crashes, and the last of them.
     pub report: CrashReport,
@@ -78,9 +78,8 @@ pub struct Crash {
 /// Health of a group's service, as the leader sees it now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthRecord {
-    /// Group of the service.
     pub group: GroupName,
-    /// All alarms that are on, with their findings.
+    /// All active alarms, each with what was observed.
     pub alarms: BTreeMap<AlarmKind, String>,
     /// Reports of the daemons that have counted further crashes.
     pub crashes: BTreeMap<NodeId, (Incarnation, CrashReport)>,
@@ -89,11 +88,10 @@ pub struct HealthRecord {
 /// Crashes of one release that form a loop.
 #[derive(Clone, Debug)]
 pub struct CrashLoop<'a> {
-    /// Number of the crashes.
     pub count: u32,
-    /// Servers on which they were.
+    /// Servers on which the service crashed.
     pub servers: BTreeSet<NodeId>,
-    /// Last of them.
+    /// The most recent crash.
     pub last: &'a Crash,
 }
 
@@ -120,7 +118,8 @@ impl GroupHealth {
 }
 
 impl Group {
-    /// Returns the recent crashes of a release after the entry `after`, if they are three, or on both servers of two.
+    /// Returns the recent crashes of `release` after the entry `after`, if they form a loop: at
+    /// least three, or one on each server of a group of two.
     pub fn crash_loop(
         &self,
         release: ReleaseId,
@@ -173,7 +172,8 @@ impl ClusterState {
     }
 }
 
-/// Names the place that tells why a service fails. Files have no output of their own.
+/// Tells the admin where to find out why a service fails. A release that consists of files only has
+/// no output of its own.
 pub fn log_hint(name: &GroupName, is_files: bool) -> String {
     match is_files {
         true => "the error log of the web server or of PHP, usually in /var/log/nginx or /var/log/apache2".to_owned(),

@@ -1,4 +1,5 @@
-//! State that a new log begins with: that of an archive, or of the first format. Its first command founds the mesh on top of it.
+//! The state that a new log starts from, after a restore from an archive or a migration from
+//! format 1. The first command of the new log founds the mesh on top of this state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,9 +20,10 @@ use baton_base::level::Level;
 use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::Signer;
 
-/// Parts of an earlier state that go on.
+/// The parts of an earlier state that carry over to a new log.
 pub(crate) struct InheritedState {
-    /// Last entry of the earlier log. The new one goes on after it, so that no id of a rollout is used twice.
+    /// Last entry of the earlier log. The new log continues after it, so that no rollout id is used
+    /// twice.
     pub(crate) applied: LogIndex,
     pub(crate) members: BTreeMap<NodeId, Member>,
     pub(crate) removed: BTreeMap<NodeId, Member>,
@@ -35,7 +37,7 @@ impl From<InheritedState> for ClusterState {
     fn from(inheritance: InheritedState) -> Self {
         let InheritedState { applied, members, removed, groups, releases, permits, audit } =
             inheritance;
-        // Nobody knows how often these tokens were used.
+        // The use counts of these tokens are unknown, so they are treated as withdrawn.
         let grants =
             members.values().chain(removed.values()).filter_map(|it| it.certificate.grant().ok());
         let tokens = grants
@@ -58,8 +60,9 @@ impl From<InheritedState> for ClusterState {
 }
 
 impl ClusterState {
-    /// Returns the state that a mesh with another root key begins with. It has the groups, the history and the audit log, and no
-    /// members. Every earlier key is revoked, so that only the `confirmed` releases can be deployed: `signer` signs them anew.
+    /// Returns the initial state of a mesh with a new root key. It keeps the groups, the history
+    /// and the audit log, but no members. Every earlier key is revoked, so only the `confirmed`
+    /// releases can be deployed, which `signer` signs again.
     #[must_use]
     pub fn for_new_mesh(
         &self,
@@ -69,7 +72,8 @@ impl ClusterState {
     ) -> Self {
         let group = |(name, group): (&GroupName, &Group)| {
             let mut group = group.for_new_mesh(confirmed, now);
-            // A release of a thief may be dated ahead, and would keep newer ones out.
+            // A release signed with a stolen key may have a sequence number far in the future,
+            // which would block newer releases.
             let completed = group.completed.iter().filter_map(|it| self.releases.get(it));
             group.sequence = completed.map(|it| it.header.sequence).max();
             (name.clone(), group)
@@ -89,7 +93,8 @@ impl ClusterState {
             audit: self.audit.clone(),
         });
         cluster.sign_again(signer, confirmed);
-        // Other keys have no power anyway, and must not use up the room for new ones.
+        // Only the publishers' keys need a revocation. Other old keys have no rights anyway, and
+        // must not use up the limit on keys.
         let publishers =
             cluster.releases.values().filter_map(|it| self.credentials.get(it.publisher));
         for revoked in publishers.map(|credential| credential.revocation()).collect::<Vec<_>>() {
@@ -98,7 +103,7 @@ impl ClusterState {
         cluster
     }
 
-    /// Signs these releases anew. They keep their ids.
+    /// Signs these releases again. They keep their ids.
     pub(crate) fn sign_again(&mut self, signer: &Signer, releases: &BTreeSet<ReleaseId>) {
         self.credentials.add(signer.credential().clone());
         for (id, release) in &mut self.releases {
@@ -110,7 +115,8 @@ impl ClusterState {
         }
     }
 
-    /// Returns the inherited releases that a group runs or can go back to. Each server keeps its copy, as there may be no other.
+    /// Returns the inherited releases that a group runs or can roll back to. Each server keeps its
+    /// copy, because there may be no other.
     pub fn inherited(&self) -> impl Iterator<Item = (ReleaseId, &RegisteredRelease)> {
         let kept = self.groups.values().flat_map(Group::retained_releases);
         kept.filter_map(|id| Some((id, self.releases.get(&id).filter(|it| it.is_inherited)?)))
@@ -126,7 +132,8 @@ impl Group {
             .chain(self.rollback_candidates())
     }
 
-    /// Returns the release of the group in a new mesh: the present one, or else the last one that is confirmed.
+    /// Returns the group's release in a new mesh: the current one if it is confirmed, or else the
+    /// latest confirmed one.
     pub fn stable_among(&self, confirmed: &BTreeSet<ReleaseId>) -> Option<ReleaseId> {
         let earlier = self.completed.iter().rev().copied();
         self.stable.into_iter().chain(earlier).find(|it| confirmed.contains(it))
@@ -145,9 +152,10 @@ impl Group {
         if let Some(rollout) = group.active_mut() {
             (rollout.phase, rollout.ended_at) = (RolloutPhase::Aborted, Some(now));
         }
-        // No server is to start with the revision of that rollout, which is gone.
+        // No server may start with the settings revision of an unsettled rollout, because that
+        // revision is gone.
         group.rollouts.iter_mut().filter(|it| !it.is_settled()).for_each(|it| it.settings = None);
-        // The new servers begin without a past: the runs of the old ones would never end.
+        // Drop the job history, because the runs on the old servers would never end.
         group.timetable = JobSchedule::default();
         group.completed.retain(|release| confirmed.contains(release));
         group.stable = self.stable_among(confirmed);

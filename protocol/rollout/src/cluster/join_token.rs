@@ -18,12 +18,12 @@ pub struct KnownToken {
     pub grant: TokenGrant,
     /// Number of nodes admitted with the token.
     pub admitted: u32,
-    /// Whether the token admits nobody any more, by order of a person.
+    /// Whether an admin has withdrawn the token.
     pub is_withdrawn: bool,
 }
 
 impl KnownToken {
-    /// Returns why the token admits nobody any more, if so.
+    /// Returns why the token cannot be used, or `None` if it can.
     pub fn rejection(&self, now: UnixTime) -> Option<CommandRejection> {
         if self.is_withdrawn {
             return Some(CommandRejection::TokenWithdrawn);

@@ -1,4 +1,7 @@
-//! Level of the mesh. Each entry of the log is applied by the rules of the level at its index.
+//! The level of the mesh: the version of the formats and rules that all its daemons understand.
+//!
+//! Each log entry is applied under the rules of the level at its index, so that old and new daemons
+//! compute the same state.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,18 +10,18 @@ use crate::cluster::command::ClusterCommand;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use baton_base::level::Level;
 
-/// Rise of the mesh's level.
+/// Command that raises the mesh's level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LevelRaise {
-    /// New level.
     #[serde(with = "baton_base::codec::mesh_level")]
     pub level: Level,
-    /// Person who gave the order; `None` if the leader raises the level by itself.
+    /// Admin who submitted the command, or `None` if the leader raises the level by itself.
     pub person: Option<String>,
 }
 
 impl ClusterCommand {
-    /// Returns the level that the mesh has from this command on. Only such a command may be above the level that it finds.
+    /// Returns the level that this command sets, if any. Only such a command may be encoded above
+    /// the mesh's current level.
     pub fn new_level(&self) -> Option<Level> {
         match self {
             Self::Found { level, .. } | Self::RaiseLevel(LevelRaise { level, .. }) => Some(*level),
@@ -28,15 +31,11 @@ impl ClusterCommand {
 }
 
 impl ClusterState {
-    /// Returns the level of the mesh.
     pub fn level(&self) -> Level {
         self.level
     }
 
-    /// Checks that the log may have a command whose frame is of `level`.
-    ///
-    /// # Errors
-    /// Some members may be unable to read it.
+    /// Checks that all members can read a command that is encoded at `level`.
     pub fn check_level(
         &self,
         level: Level,
@@ -55,7 +54,7 @@ impl ClusterState {
         if level <= self.level {
             return Ok(Vec::new());
         }
-        // That server may go back to its old package.
+        // A server in the middle of an upgrade may still return to its old package.
         let is_upgrading =
             |node: &&_| self.maintenance_of(**node).is_some_and(|it| it.is_upgrade());
         if let Some(node) = self.members.keys().find(is_upgrading) {

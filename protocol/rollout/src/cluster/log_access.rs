@@ -1,4 +1,5 @@
-//! Right to read the output of a group's service on another server. That output may quote secrets and the data of users.
+//! Permission to read the logs of a group's service on another server. It needs a key, because logs
+//! may contain secrets and user data.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,8 @@ use baton_mesh::trust::credential::{Credential, Permission, SignedCredential, Si
 use baton_mesh::trust::key::Signature;
 use baton_mesh::trust::key::{self, SignaturePurpose};
 
-/// Statement of an operator that one server reads the output of one group. It is of no use to the servers to which it is shown.
+/// An operator's signed statement that one server may read the logs of one group. It names the
+/// reader, so the servers that it is shown to cannot use it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LogAccessPass {
     credential: SignedCredential,
@@ -27,10 +29,11 @@ impl LogAccessPass {
 }
 
 impl ClusterState {
-    /// Checks that `reader`, whose connection has proved its key, may read the output of a group.
+    /// Checks that `reader`, whose connection is authenticated, may read the logs of `group`.
     ///
     /// # Errors
-    /// It has no pass of its own from a key that may give orders about the group, or read its logs, now.
+    /// `reader` has no pass in its name from a currently valid key that may manage the group or
+    /// read its logs.
     pub fn check_log_access(
         &self,
         now: UnixTime,

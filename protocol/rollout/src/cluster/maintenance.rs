@@ -1,8 +1,8 @@
-//! Maintenance of servers: work of people that takes a whole server out of service.
+//! Server maintenance: an admin's work that takes a whole server out of service.
 //!
-//! A request waits in the log until the leader grants it a permit, under the same caps as the steps of rollouts. A
-//! server that votes must also fit the cap of the voters. From the first step on, the permit stays open until the
-//! work is over and the services are back.
+//! A request waits in the log until the leader grants it a permit, under the same caps as the steps
+//! of rollouts. A voter must also fit the cap of the voters. Once the permit has begun, it stays
+//! open until the work is over and the services are back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,12 +35,14 @@ pub enum MaintenanceKind {
 }
 
 impl MaintenanceKind {
-    /// Returns the kind that was stated. Older programs state none, and mean the one that the text of the work shows.
+    /// Returns the stated kind. Older versions of baton state none, and then the kind is derived
+    /// from the text of `work`.
     pub fn resolve(stated: Option<Self>, work: &str) -> Self {
         stated.unwrap_or(if legacy_text::is_upgrade(work) { Self::Upgrade } else { Self::Work })
     }
 
-    /// Returns the kind and the text with which a command asks for `work` in a mesh of `level`.
+    /// Returns the kind and the text to put in a request for `work`, in a mesh at `level`. Below
+    /// level 3, the text alone must convey the kind.
     pub fn encode_for_level(self, level: Level, work: String) -> (Option<Self>, String) {
         if level >= Level::THIRD || mutant::active(Mutant::NewFormTooEarly) {
             return (Some(self), work);
@@ -60,16 +62,16 @@ pub struct Maintenance {
     pub id: MaintenanceId,
     /// Command to run, or another description of the work.
     pub work: String,
-    /// Person who ordered the work.
+    /// Admin who requested the work.
     pub person: String,
-    /// State of the work.
     pub state: WorkState,
-    /// Boot that the work ends, if the work is a reboot. The server itself reports the next boot as success.
+    /// Boot that the work ends, if the work is a reboot. The server itself reports the next boot as
+    /// success.
     pub ends_boot: Option<BootId>,
-    /// Groups in which the server was out of service already when the permit was granted. The permit does not wait for
-    /// these services for ever.
+    /// Groups in which the server was already out of service when the permit was granted. The
+    /// permit does not wait forever for these services.
     pub ill_in: BTreeSet<GroupName>,
-    /// Kind of the work; `None` if it was requested below the third level.
+    /// Kind of the work, or `None` if it was requested below level 3.
     #[serde(with = "Field::<3>")]
     kind: Option<MaintenanceKind>,
 }
@@ -100,7 +102,6 @@ impl WorkState {
 }
 
 impl Maintenance {
-    /// Returns the kind of the work.
     pub fn kind(&self) -> MaintenanceKind {
         MaintenanceKind::resolve(self.kind, &self.work)
     }
@@ -142,8 +143,8 @@ impl ClusterState {
         self.permit_of(node).is_some_and(|permit| permit.maintenance().is_some())
     }
 
-    /// Returns a server whose upgrade holds up the rollouts of `group`. Any server can claim an upgrade, so only those count
-    /// on which these rollouts depend.
+    /// Returns a server whose upgrade holds up the rollouts of `group`. Any server can claim to be
+    /// upgrading, so only voters and the group's counted members and watchers are considered.
     pub fn upgrading_server(&self, group: &Group) -> Option<NodeId> {
         let is_open_upgrade = |maintenance: &Maintenance| {
             maintenance.is_upgrade() && maintenance.state == WorkState::Open
@@ -161,7 +162,8 @@ impl ClusterState {
         Some(maintenance.describe(&self.end_maintenance_hint(node)))
     }
 
-    /// Returns the command that ends the maintenance of `node`. Nobody can return a server that was removed.
+    /// Returns the CLI command that ends the maintenance of `node`. A removed server cannot be
+    /// returned, so it needs an override.
     pub fn end_maintenance_hint(&self, node: NodeId) -> String {
         match self.permit_of(node).filter(|_| self.removed.contains_key(&node)) {
             Some(permit) => format!("baton rollout override {} --fenced --reason WHY", permit.id),
@@ -186,8 +188,8 @@ impl ClusterState {
         if !self.members.contains_key(&node) {
             return Err(CommandRejection::Unknown(format!("node {node:?}")));
         }
-        // The requests of a node are numbered and sent in order. A late copy of one that is over would take the server
-        // out again, and nobody would return it.
+        // A node numbers its requests and sends them in order. A late duplicate of a finished
+        // request would take the server out again, and nobody would return it.
         let requester = self.member_mut(verified.by)?;
         if verified.request <= requester.last_maintenance {
             return Err(CommandRejection::Repeated);
@@ -197,7 +199,8 @@ impl ClusterState {
             let (work, person) = (existing.work.clone(), existing.person.clone());
             return Err(CommandRejection::InMaintenance { work, person });
         }
-        // Such a request could wait for ever, and nobody would know why.
+        // Reject a request that the cap can never admit. It would wait forever, and nobody would
+        // know why.
         for group in self.groups.values().filter(|group| group.counts(node)) {
             group.maintenance_limit()?;
         }
@@ -249,7 +252,8 @@ impl ClusterState {
         Ok(vec![ClusterEvent::PermitChanged(id, node)])
     }
 
-    /// Puts the maintenance of a closed permit back among the requests, because its holder has done nothing yet.
+    /// Puts the maintenance of a closed permit back among the requests, because its holder has done
+    /// nothing yet.
     pub(super) fn requeue_maintenance(&mut self, permit: &Permit) {
         let maintenance = permit.maintenance().filter(|it| !it.state.is_over());
         if let Some(maintenance) = maintenance.filter(|_| self.members.contains_key(&permit.node)) {
@@ -308,7 +312,7 @@ pub(super) mod tests {
     use baton_mesh::consensus::{CommittedEntry, VoterSet};
 
     impl TestCluster {
-        /// Requests maintenance of a server, as the node numbered `by` with its request number `request`.
+        /// Requests maintenance of `server`. Node 1 submits it, with the request number `request`.
         pub(crate) fn request_maintenance(
             &mut self,
             server: u8,
@@ -322,7 +326,8 @@ pub(super) mod tests {
             applied.outcome.map(|_| MaintenanceId(applied.index))
         }
 
-        /// Grants the waiting maintenance of a server, while `out` are unavailable and the voters `unreachable` do not report.
+        /// Grants the waiting maintenance of a server, while `out` are unavailable and the voters
+        /// `unreachable` do not report.
         pub(crate) fn grant_maintenance(
             &mut self,
             server: u8,

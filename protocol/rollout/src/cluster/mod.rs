@@ -1,26 +1,22 @@
-//! Replicated state: roster, policies, releases, rollouts, permits, audit log.
+//! The replicated cluster state: roster, policies, releases, rollouts, permits and audit log.
 //!
-//! [`ClusterState`] is a pure function of the log. [`ClusterState::apply`] takes the entries in order, on every node alike, and
-//! returns what each entry changed. An invalid command is refused and changes nothing. A permit over the cap is
-//! also refused here, so that even a faulty coordinator cannot break the rule Cap of `docs/safety.md`.
+//! [`ClusterState`] is a pure function of the consensus log. Every node calls
+//! [`ClusterState::apply`] with the same entries in the same order, and gets back what each entry
+//! changed. An invalid command is rejected and changes nothing. A permit (the right to take one
+//! server out of service) is also rejected here if it exceeds the cap, so even a faulty coordinator
+//! cannot break rule Cap of `docs/safety.md`.
 //!
-//! * [`command`]: commands in the log; [`signed_command`]: their signatures; [`authorization`]: who may give which; [`event`]: their
+//! Where to start:
+//! - [`command`]: the commands in the log; [`authorization`]: who may submit them; [`event`]: their
 //!   results
-//! * [`roster`]: members and voters; [`join_token`]: tokens with which servers join; [`log_access`]: who may read a service's output
-//! * [`group`], [`policy`] and [`group_removal`]: groups; [`freeze`]: times without new releases; [`release`]: releases
-//! * [`document`]: a group as people write it, and its changes
-//! * [`settings`]: definitions, variables and secrets of groups; [`balancers`]: balancers that are off or lost, and their certificates;
-//!   [`trusted_proxies`]: those that a service trusts
-//! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
-//! * [`canary`]: weights that give a release a share of the users; [`gate`]: checks between two stages
-//! * [`observations`]: what the leader has seen in a rollout; [`health`]: crashes and alarms; [`rollback`]: rules of a rollback;
-//!   [`closed_paths`]: paths of a site that stay closed after one
-//! * [`convergence`]: servers that have missed a rollout; [`absence`]: those that are gone for a while; [`departure`]: for good
-//! * [`blue_green`]: the step of blue-green rollouts that moves all servers at once
-//! * [`maintenance`]: work of people on whole servers; [`task`]: commands that run once for each release; [`job`]: those
-//!   that run at set times
-//! * [`level`]: formats and rules that the mesh uses; `inheritance`: the state that a new log begins with
-//! * [`cap`]: members out of service in each protected set; [`zones`]: in each zone; `takeover`: return after the majority of the voters was lost
+//! - [`roster`]: members and voters of the mesh
+//! - [`group`], [`policy`], [`settings`] and [`document`]: groups and their configuration
+//! - [`rollout`] and [`rollout_lifecycle`]: rollouts; [`rollback`]: the rules of a rollback
+//! - [`permit`] and [`permit_lifecycle`]: permits; [`cap`] and [`zones`]: how many servers may be
+//!   out of service
+//! - [`maintenance`]: an admin's work on a whole server; [`task`]: commands that run once per
+//!   release; [`job`]: scheduled commands
+//! - [`level`]: the version of the formats and rules that the mesh uses
 
 pub mod absence;
 mod alarm_advice;
@@ -109,24 +105,26 @@ pub struct ClusterState {
     applied: LogIndex,
     mesh: Option<(MeshId, MeshName)>,
     tokens: BTreeMap<KeyId, KnownToken>,
-    /// Large maps are shared by the copies of a fleet until one copy changes them.
+    /// Large maps are behind an `Arc`, so clones of the state share them (copy on write).
     members: Arc<BTreeMap<NodeId, Member>>,
     removed: BTreeMap<NodeId, Member>,
     voters: VoterSet,
     groups: BTreeMap<GroupName, Group>,
-    /// Groups that a person has removed, with the servers that have not stopped their services yet.
+    /// Removed groups, each with the servers that have not stopped its service yet.
     #[serde(with = "Field::<4>")]
     removed_groups: BTreeMap<GroupName, BTreeSet<NodeId>>,
     releases: BTreeMap<ReleaseId, RegisteredRelease>,
     credentials: KnownCredentials,
     permits: BTreeMap<PermitId, Permit>,
-    /// Requests for maintenance that have no permit yet.
+    /// Maintenance requests that have no permit yet.
     waiting: BTreeMap<NodeId, Maintenance>,
-    /// Last entry that closed a permit without a proof that its holder serves.
+    /// Last entry that closed a permit without proof that its holder is serving. Grants decided
+    /// before this entry are rejected.
     closed_unproven: LogIndex,
     orders: CommandHistory,
     audit: AuditLog,
-    /// Latest releases that have gone with their groups. The servers delete their copies.
+    /// The latest releases that were removed together with their groups. The servers delete their
+    /// copies.
     #[serde(with = "Field::<6>")]
     abandoned: Vec<ReleaseId>,
 }
@@ -134,20 +132,21 @@ pub struct ClusterState {
 /// Result of one log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppliedEntry {
-    /// Index of the entry.
     pub index: LogIndex,
-    /// Node that asked, and its number for the request. `None` for entries of the consensus itself.
+    /// Node that submitted the command, and its request number. `None` for the consensus protocol's
+    /// internal entries.
     pub origin: Option<(NodeId, u64)>,
-    /// Changes, or the reason of the refusal.
+    /// The changes, or the reason for the rejection.
     pub outcome: Result<Vec<ClusterEvent>, CommandRejection>,
 }
 
 impl ClusterState {
-    /// Applies the entry at `index`, which must be the one after [`ClusterState::applied`]. Meanwhile, [`codec::readable`] is the level
-    /// whose rules hold, and no frame above it can be read, such as the header of a release.
+    /// Applies the entry at `index`. During the call, [`codec::readable`] is the level whose rules
+    /// apply, and frames of a higher level (a release header, for example) cannot be decoded.
     ///
     /// # Panics
-    /// `index` is not the next one. After a lost or repeated entry, this node would disagree with the mesh forever.
+    /// If `index` does not directly follow [`ClusterState::applied`]. After a lost or repeated
+    /// entry, this node would disagree with the mesh forever.
     pub fn apply(&mut self, index: LogIndex, entry: &CommittedEntry) -> AppliedEntry {
         assert_eq!(index, self.applied.next(), "entries are applied once and in order");
         self.applied = index;
@@ -172,7 +171,8 @@ impl ClusterState {
                         return applied(None, Err(CommandRejection::Malformed(error.to_string())));
                     }
                 };
-                // These refusals are not audited: otherwise anybody could fill the audit log.
+                // These rejections are not audited, because anybody could otherwise fill the audit
+                // log.
                 let allowed = self.check_level(level, &verified.command);
                 let allowed = allowed.and_then(|()| self.check_authors(&verified));
                 let rules = if mutant::active(Mutant::NewRulesForOldEntry) {
@@ -191,7 +191,7 @@ impl ClusterState {
         }
     }
 
-    /// Checks that the authors of a command may give it in this mesh.
+    /// Checks that the command is for this mesh, and that its node and operator key may submit it.
     fn check_authors(&self, verified: &VerifiedCommand) -> Result<(), CommandRejection> {
         let VerifiedCommand { mesh, by, at, operator, command, .. } = verified;
         let known = match (command, &self.mesh) {
@@ -215,7 +215,8 @@ impl ClusterState {
         self.check_author(*at, *by, operator.as_ref(), command)
     }
 
-    /// Applies a command. A copy of an earlier order changes nothing. It gets the earlier result, or [`CommandRejection::PossibleReplay`].
+    /// Applies a command. A duplicate of an earlier operator command changes nothing, and gets the
+    /// earlier result or [`CommandRejection::PossibleReplay`].
     fn apply_once(
         &mut self,
         index: LogIndex,
@@ -370,7 +371,7 @@ impl ClusterState {
         }
     }
 
-    /// Returns whether the log has refused this order lately.
+    /// Returns whether this operator command was rejected recently.
     pub fn was_rejected(&self, signed: &SignedCommand) -> bool {
         self.orders.was_rejected(*blake3::hash(&signed.bytes).as_bytes())
     }
@@ -418,12 +419,12 @@ impl ClusterState {
         self.mesh.as_ref().map(|(id, name)| (*id, name))
     }
 
-    /// Returns the members.
     pub fn members(&self) -> &BTreeMap<NodeId, Member> {
         &self.members
     }
 
-    /// Returns the former members. If one held a permit, it stays in D until a person states that it is fenced.
+    /// Returns the former members. One that held a permit counts as disrupted (D, see [`cap`])
+    /// until an admin confirms that it is fenced.
     pub fn removed(&self) -> &BTreeMap<NodeId, Member> {
         &self.removed
     }
@@ -433,7 +434,6 @@ impl ClusterState {
         &self.voters
     }
 
-    /// Returns the groups.
     pub fn groups(&self) -> &BTreeMap<GroupName, Group> {
         &self.groups
     }
@@ -443,7 +443,8 @@ impl ClusterState {
         &self.releases
     }
 
-    /// Returns the credentials of the keys that have signed releases, and of those that were announced.
+    /// Returns the credentials of the keys that have signed releases, and of those that were
+    /// announced.
     pub fn credentials(&self) -> &KnownCredentials {
         &self.credentials
     }
@@ -453,7 +454,6 @@ impl ClusterState {
         &self.permits
     }
 
-    /// Returns the audit log of people's and the coordinator's actions.
     pub fn audit(&self) -> &AuditLog {
         &self.audit
     }

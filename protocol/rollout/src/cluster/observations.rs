@@ -1,4 +1,5 @@
-//! Findings of the leader about a rollout, and what follows from them: whether a correction may replace it.
+//! What the leader has observed during a rollout, such as error counts, and whether a new rollout
+//! with a fix may replace a failed one.
 
 use std::collections::BTreeSet;
 
@@ -17,49 +18,53 @@ use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_spec::intended::IntendedResponses;
 
-/// Findings that come with a decision, and stay with its rollout.
+/// Observations that the leader sends with a decision. They are stored with the rollout.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutObservations {
     /// Requests so far, if the error guard watches the rollout.
     pub errors: Option<ErrorRecord>,
-    /// Whether the rollout has stopped because something has failed, and not for an approval or a freeze window.
+    /// Whether the rollout has stopped because something has failed, and not for an approval or a
+    /// freeze window.
     pub has_failed: bool,
-    /// Silent servers without which the rollout has ended.
+    /// Unreachable servers that the rollout ended without.
     pub left_behind: BTreeSet<NodeId>,
-    /// Whether the rollout ends with a release of files, which every server can replace by a switch.
+    /// Whether the rollout ends on a release that consists of files only, which every server can
+    /// replace without a restart.
     pub switches_files: bool,
-    /// Line of a balancer's configuration because of which the error guard does not see all requests.
+    /// The line of a balancer's configuration that hides some requests from the error guard.
     #[serde(with = "Field::<5>")]
     pub uncounted: Option<String>,
-    /// Site that a balancer has in front of the group. Visits send its name.
+    /// The site that a balancer serves for the group. Visits send its host name.
     #[serde(with = "Field::<5>")]
     pub site: Option<BalancerSite>,
-    /// Whether a visit has seen a reason for which the release answers with more redirects.
+    /// Whether a visit has found a legitimate reason for the release to respond with more
+    /// redirects.
     #[serde(with = "Field::<5>")]
     pub redirects_are_meant: bool,
-    /// Routes of which the requests of a completed rollout say nothing.
+    /// Routes that the traffic during a completed rollout did not exercise.
     #[serde(with = "Field::<6>")]
     pub coverage: Option<RouteCoverage>,
-    /// Status of the real site's front page with the previous release, for the next leader.
+    /// HTTP status of the live site's front page on the previous release. Stored so that the next
+    /// leader knows it.
     #[serde(with = "Field::<6>")]
     pub front_page: Option<u16>,
 }
 
-/// Unserved routes that a rollout names.
+/// Maximum number of unserved routes that a rollout lists.
 pub const UNSERVED_MAX: usize = 8;
 
-/// Knowledge of the routes at the end of a rollout.
+/// Which routes the release had served by the end of a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RouteCoverage {
-    /// The balancer counts requests, and tells no paths.
+    /// The balancer counts requests, but does not report their paths.
     NoRoutes,
-    /// The balancer tells them.
+    /// The balancer reports paths.
     Routes {
         /// Most important of the usual routes that the release has not served.
         unserved: Vec<String>,
-        /// Number of the others.
+        /// Number of further unserved routes.
         more: u64,
-        /// Requests that still wait for the release, if they are unusually many.
+        /// Requests that still wait for a response from the release, if they are unusually many.
         stalled: u32,
     },
 }
@@ -73,7 +78,6 @@ pub struct ErrorRecord {
     pub previous: RequestCount,
     /// Requests to the release.
     pub release: RequestCount,
-    /// Judgment so far.
     pub result: GuardResult,
 }
 
@@ -93,7 +97,8 @@ pub enum GuardResult {
 }
 
 impl Rollout {
-    /// Records the findings of a decision. On the way back, they have no record of errors, and the last one stays.
+    /// Stores the observations of a decision. During a rollback they have no error record, so the
+    /// previous record is kept.
     pub(super) fn record_observations(&mut self, findings: &RolloutObservations) {
         self.findings = RolloutObservations {
             errors: findings.errors.or(self.findings.errors),
@@ -108,13 +113,14 @@ impl Rollout {
 }
 
 impl ClusterState {
-    /// Returns the answers that a release gives on purpose.
+    /// Returns the responses that a release declares as intentional.
     pub fn intended_responses(&self, release: ReleaseId) -> &IntendedResponses {
         static NONE: IntendedResponses = IntendedResponses(Vec::new());
         self.releases.get(&release).map_or(&NONE, |known| &known.header.intended)
     }
 
-    /// Returns whether the rollout under way has failed or has never got ready, so that a correction may replace it.
+    /// Returns whether the active rollout has failed or never became ready, so that a rollout with
+    /// a fix may replace it.
     pub fn awaits_fix(&self, group: &Group) -> bool {
         let Some(rollout) = group.active().filter(|_| self.level >= Level::FOURTH) else {
             return false;
@@ -138,7 +144,8 @@ impl ClusterState {
         }
     }
 
-    /// Returns the rollout that stands in the way of one of `release`; `None` stands for any new release.
+    /// Returns the active rollout if it blocks a new rollout of `release`. `None` means any new
+    /// release.
     pub fn conflicting_rollout<'a>(
         &self,
         group: &'a Group,
@@ -158,7 +165,8 @@ impl ClusterState {
     }
 }
 
-/// Returns whether nobody knows how a task has ended, and so in which state the database is.
+/// Returns whether the outcome of a task is unknown, which leaves the state of the database unknown
+/// too.
 fn has_unknown_outcome(task: &RolloutTask) -> bool {
     matches!(task.outcome, Some(TaskOutcome::Unknown { .. }))
 }

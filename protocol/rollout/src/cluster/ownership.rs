@@ -1,4 +1,5 @@
-//! Orders of a key that may only deploy, about the rollouts that it has ordered (rule Own work of `docs/safety.md`).
+//! What a deploy key (a key that may only deploy) may do with the rollouts that it has started
+//! (rule Own work of `docs/safety.md`).
 
 use crate::cluster::ClusterState;
 use crate::cluster::command::RolloutOperation;
@@ -10,7 +11,7 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::{Credential, Permission};
 
-/// Order about a rollout, given when that was in this stage.
+/// An action on a rollout, submitted while the rollout was in `stage`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RolloutOperationRequest<'a> {
     pub(super) group: &'a GroupName,
@@ -19,44 +20,37 @@ pub struct RolloutOperationRequest<'a> {
     pub(super) order: RolloutOperation,
 }
 
-/// Reason why a key that deploys may not do something else.
+/// Why a deploy key may not do what it requested.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyRejection {
-    /// The key lacks a permission.
     #[error(
         "the key {key} lacks the right \"{permission}\" in {group}. To make a key that has it: baton key new NAME --service SERVICE --deploy {group}{}",
         option_for(*.permission)
     )]
-    MissingPermission {
-        /// Name of the key.
-        key: KeyName,
-        /// Permission that is missing.
-        permission: Permission,
-        /// Group in which it is missing.
-        group: GroupName,
-    },
-    /// No permission covers the order.
+    MissingPermission { key: KeyName, permission: Permission, group: GroupName },
+    /// No permission of a deploy key covers this action.
     #[error("only a person who manages the group can pause or resume a rollout")]
     NeedsOperator,
-    /// Another key has ordered the rollout.
+    /// Another key has started the rollout.
     #[error("the key {0} has not ordered rollout {1}, and can only steer its own rollouts")]
     OtherOwner(KeyName, RolloutId),
-    /// A person has paused the rollout.
+    /// An admin has paused the rollout.
     #[error(
         "a person has paused rollout {0}, so only a person who manages the group can go on with it or end it"
     )]
     PausedByAdmin(RolloutId),
-    /// An abort would leave servers on the release that they are to leave.
+    /// Aborting a rollback would leave servers on the release that they must leave.
     #[error("rollout {0} goes back, and only a person who manages the group can stop that")]
     RollingBack(RolloutId),
-    /// A promotion would pass something else than an approval.
+    /// The promotion would skip something other than an approval.
     #[error(
         "rollout {0} awaits no approval, and a key passes nothing else. To see what it waits for: baton rollout show -g {1}"
     )]
     NotAwaitingApproval(RolloutId, GroupName),
 }
 
-/// Returns the option of `baton key new` for a permission, with a space before it. Each new key may build and roll back.
+/// Returns the `baton key new` option for a permission, with a leading space. Building and rolling
+/// back need no option.
 fn option_for(permission: Permission) -> String {
     match permission {
         Permission::Rollback | Permission::Build => String::new(),
@@ -66,10 +60,6 @@ fn option_for(permission: Permission) -> String {
     }
 }
 
-/// Checks that a key has a permission in a group.
-///
-/// # Errors
-/// It has not.
 pub fn check_permission(
     key: &Credential,
     permission: Permission,
@@ -84,7 +74,8 @@ pub fn check_permission(
 }
 
 impl ClusterState {
-    /// Checks that a key is an operator of the group, or may give this order about its own rollout.
+    /// Checks that the key is an operator of the group, or may take this action on a rollout that
+    /// it has started.
     pub(super) fn check_owner(
         &self,
         now: UnixTime,
@@ -101,7 +92,7 @@ impl ClusterState {
         }
     }
 
-    /// Checks an order by the permissions of its key alone.
+    /// Checks an action against the key's permissions alone, ignoring operator rights.
     pub fn check_own_rollout(
         &self,
         key: &Credential,
@@ -135,12 +126,13 @@ impl ClusterState {
         }
     }
 
-    /// Returns whether the key of a command may give every order about a group.
+    /// Returns whether the command is signed by an operator of the group.
     pub(super) fn is_by_operator(&self, verified: &VerifiedCommand, group: &GroupName) -> bool {
         self.check_operator(verified.at, verified.operator.as_ref(), Some(group)).is_ok()
     }
 
-    /// Gives the approval that a stage awaits. Unlike a promotion, this begins no new attempt, so the error guard keeps what it has seen.
+    /// Gives the approval that a stage waits for. Unlike a promotion, this starts no new attempt,
+    /// so the error guard keeps its observations.
     pub(super) fn approve(
         &mut self,
         name: &GroupName,

@@ -1,4 +1,7 @@
-//! Permit: the right of one node to take services out of action.
+//! Permits. A permit is the right of one node, its holder, to take services down. Each open permit
+//! counts against the cap.
+//!
+//! See [`permit_lifecycle`](super::permit_lifecycle) for how permits are granted and closed.
 
 use core::fmt;
 use std::collections::BTreeSet;
@@ -9,29 +12,27 @@ use crate::cluster::maintenance::Maintenance;
 use crate::cluster::task::TaskRun;
 use baton_base::id::{GroupName, Incarnation, NodeId, Nonce, PermitId, ReleaseId, RolloutId};
 
-/// Open permit. Closed permits are deleted. An id is never used again, because it contains a log index.
+/// Open permit. Closed permits are deleted. An id is never used again, because it contains a log
+/// index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permit {
-    /// Unique id.
     pub id: PermitId,
     /// Node that holds the permit.
     pub node: NodeId,
-    /// Groups that counted the holder when it was removed, or became absent. The holder stays in their D.
+    /// Groups that counted the holder when it was removed or became absent. The permit still counts
+    /// against their caps.
     pub also_in: BTreeSet<GroupName>,
-    /// Purpose of the permit.
     pub purpose: PermitPurpose,
-    /// Progress of the permit.
     pub phase: PermitPhase,
 }
 
-/// Purpose of a permit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PermitPurpose {
     /// Update, restart or repair of one service, as a step of a rollout.
     Rollout(RolloutStep),
-    /// Maintenance of the whole server, by order of a person.
+    /// Maintenance of the whole server, requested by an admin.
     Maintenance(Maintenance),
-    /// Task of a rollout. The service of the server goes on.
+    /// A task of a rollout. The server's service keeps running.
     Task(TaskRun),
 }
 
@@ -72,13 +73,13 @@ impl fmt::Display for PermitKind {
 /// Progress of a permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PermitPhase {
-    /// Permit that counts against the cap, while the holder may not take its service down yet.
+    /// The permit counts against the cap, but the holder may not take its service down yet.
     Granted,
-    /// Permit whose holder may act, in this incarnation, if it saw the committed `Begin` with this nonce in time.
+    /// This incarnation of the holder may act, provided that it saw the committed `Begin` with this
+    /// nonce in time.
     Begun {
-        /// Incarnation of the holder.
         incarnation: Incarnation,
-        /// Number of its request.
+        /// Identifies the holder's `Begin` request.
         nonce: Nonce,
     },
 }
@@ -120,7 +121,8 @@ impl Permit {
         }
     }
 
-    /// Returns the group of the permit's step or task; `None` for maintenance, which concerns the whole server.
+    /// Returns the group of the permit's step or task; `None` for maintenance, which concerns the
+    /// whole server.
     pub fn group(&self) -> Option<&GroupName> {
         match &self.purpose {
             PermitPurpose::Rollout(step) => Some(&step.group),
@@ -129,7 +131,6 @@ impl Permit {
         }
     }
 
-    /// Returns whether the permit belongs to `rollout`.
     pub fn belongs_to(&self, rollout: RolloutId) -> bool {
         self.step().is_some_and(|step| step.rollout == rollout)
     }

@@ -1,4 +1,5 @@
-//! Life cycle of permits: grant, begin, fail and close.
+//! The life cycle of a permit: the leader grants it, its holder begins it and may report a failure,
+//! and a proof from the holder or an admin's override closes it.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +22,8 @@ use baton_base::text;
 const MUTANT_EXPIRY_ENTRIES: u64 = 12;
 
 impl ClusterState {
-    /// Grants the permits that `decision` asks for, to members of `group`. On an error, the caller undoes the earlier
-    /// grants.
+    /// Grants the permits that `decision` asks for, to members of `group`. On an error, the caller
+    /// undoes the earlier grants.
     pub(super) fn grant(
         &mut self,
         index: LogIndex,
@@ -84,8 +85,8 @@ impl ClusterState {
         self.check_group_caps(node, (Some(name), kind), &decision.unavailable)
     }
 
-    /// Returns whether the first server of this rollout still holds its permit, so that no other server may follow
-    /// yet. A holder that no longer counts, because a person excluded it, is ignored.
+    /// Returns whether the first server of this rollout still holds its permit, so that no other
+    /// server may follow yet. A holder that an admin has excluded from the count is ignored.
     pub fn is_first_server_in_progress(&self, name: &GroupName, rollout: RolloutId) -> bool {
         let group = self.groups.get(name).filter(|group| group.awaits_first_proof());
         group.is_some_and(|group| {
@@ -94,7 +95,8 @@ impl ClusterState {
         })
     }
 
-    /// Returns the open permits of `node`: one for maintenance, or at most one for each of its groups.
+    /// Returns the open permits of `node`: one for maintenance, or at most one for each of its
+    /// groups.
     pub fn permits_of(&self, node: NodeId) -> impl Iterator<Item = &Permit> {
         self.permits.values().filter(move |permit| permit.node == node)
     }
@@ -115,16 +117,18 @@ impl ClusterState {
         let held = self.permits.get(&id).filter(|permit| permit.node == node);
         let permit = held.ok_or(CommandRejection::Permit(id))?;
         let refused = match permit.phase {
-            // Once a person has returned the server, nothing takes it out again under this permit.
+            // Once the maintenance is over, nothing may take the server out again under this
+            // permit.
             _ if permit.maintenance().is_some_and(|it| it.state.is_over()) => true,
             PermitPhase::Granted => !self.may_start(permit),
-            // An earlier incarnation may have started the task. This one has not, so that it still can, or leave it.
+            // Only the incarnation that began a task may begin it again, because an earlier
+            // incarnation may already have started it.
             PermitPhase::Begun { incarnation: begun_in, .. } if permit.task().is_some() => {
                 let is_earlier = begun_in != incarnation && !mutant::active(Mutant::TaskForgotten);
                 is_earlier || !self.may_start(permit)
             }
-            // A lower nonce is a delayed request of the same incarnation. If it replaced the newer one, a delayed
-            // `Serves` proof for the old request could close the permit.
+            // A lower nonce is a delayed request of the same incarnation. If it replaced the newer
+            // one, a delayed `Serves` proof for the old request could close the permit.
             PermitPhase::Begun { incarnation: begun_in, nonce: newest } => {
                 begun_in == incarnation && nonce < newest
             }
@@ -138,7 +142,8 @@ impl ClusterState {
         Ok(vec![ClusterEvent::PermitChanged(id, node)])
     }
 
-    /// Returns whether a permit that has not begun may still begin. The rollout of a step or task must not have stopped.
+    /// Returns whether a permit that has not begun may still begin. The rollout of a step or task
+    /// must not have stopped.
     fn may_start(&self, permit: &Permit) -> bool {
         let active = |group| {
             let active = self.groups.get(group).and_then(|group: &Group| group.active());
@@ -176,7 +181,8 @@ impl ClusterState {
         match proof {
             CloseProof::Ready { release, .. } => self.record_running(&permit, Some(*release)),
             CloseProof::Serves { release, .. } => {
-                // Nobody knows whether an earlier incarnation restarted the service, so it must prove ready again.
+                // Nobody knows whether an earlier incarnation restarted the service, so it must
+                // prove ready again.
                 let release = (!self.is_restart_permit(&permit)).then_some(*release);
                 self.record_running(&permit, release);
             }
@@ -186,8 +192,9 @@ impl ClusterState {
             }
             CloseProof::Restored => {}
             CloseProof::Left(()) => events.push(self.dismiss_holder(&permit)?),
-            // The holder may be ill. The coordinator counted it as a holder, and left it out of U. A grant that was
-            // judged before this entry would count it nowhere, and is refused.
+            // The holder may be unhealthy. The coordinator counted it as a holder, and so left it
+            // out of the unavailable set U. A grant that was decided before this entry would count
+            // it nowhere, and must be rejected.
             CloseProof::NeverBegan => {
                 self.closed_unproven = self.applied;
                 self.requeue_maintenance(&permit);
@@ -202,7 +209,7 @@ impl ClusterState {
         Ok(events)
     }
 
-    /// Returns whether the holder of a rollout's permit is to run with this revision.
+    /// Returns whether `revision` is the one that the holder of a rollout's permit should run with.
     fn is_desired_revision(&self, permit: &Permit, revision: RevisionId) -> bool {
         permit.step().is_some_and(|step| {
             self.desired_settings(&step.group, permit.node).for_release(step.release) == revision
@@ -278,7 +285,7 @@ impl ClusterState {
         Ok(events)
     }
 
-    /// Deliberate mistake that the simulator must find: permits expire after a number of entries.
+    /// An injected bug that the simulator must find: permits expire after a number of entries.
     fn expire_permits_for_mutant(&mut self, index: LogIndex) -> Vec<ClusterEvent> {
         if !mutant::active(Mutant::PermitExpires) {
             return Vec::new();
@@ -335,7 +342,8 @@ fn is_valid_proof(permit: &Permit, incarnation: Incarnation, proof: &CloseProof)
             PermitPhase::Begun { incarnation: begun, .. },
             PermitPurpose::Task(_),
         ) => begun == incarnation,
-        // The holder has changed nothing, even if the log has its `Begin`, which may have reached it too late.
+        // The holder has changed nothing, even if the log has its `Begin`, which may have reached
+        // it too late.
         (CloseProof::NeverBegan, ..) => true,
         _ => false,
     }

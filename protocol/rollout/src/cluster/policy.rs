@@ -23,10 +23,11 @@ pub struct Policy {
     pub min_healthy: Duration,
     /// Whether `min_healthy` may be zero. The first successful probe is then enough.
     pub allow_unproven: bool,
-    /// Way in which a new release reaches the users.
+    /// How traffic moves to a new release.
     pub strategy: RolloutStrategy,
-    /// Growing percentages of the members, and for canaries also of the users, ending with 100. The rollout soaks after
-    /// each stage. The number of nodes in a stage is rounded up, and is at least one.
+    /// Increasing percentages of the members, ending with 100. For canaries they are also
+    /// percentages of the traffic. The rollout soaks after each stage. The number of nodes in a
+    /// stage is rounded up, and is at least one.
     pub stages: Vec<u8>,
     /// Time for which all updated members must stay healthy after each stage except the last.
     pub soak: Duration,
@@ -36,23 +37,25 @@ pub struct Policy {
     pub gates: Vec<GateName>,
     /// Reaction to a failed node or gate.
     pub on_failure: OnFailure,
-    /// Times at which no rollout of a new release begins, and no next stage.
+    /// Times at which neither a rollout of a new release nor a next stage may begin.
     pub freeze: Vec<FreezeWindow>,
-    /// Time zone of these times, and of the schedules of jobs.
+    /// Time zone of the freeze windows and of job schedules.
     pub time_zone: TimeZone,
-    /// Whether the group leaves out the scheduled jobs of its releases.
+    /// Whether the scheduled jobs of the group's releases are disabled.
     #[serde(with = "Field::<4>")]
     pub jobs_off: bool,
-    /// Whether failed requests neither stop a rollout nor raise an alarm.
+    /// Whether the error guard is disabled, so that failed requests neither stop a rollout nor
+    /// raise an alarm.
     #[serde(with = "Field::<4>")]
     pub error_guard_off: bool,
-    /// Time for which a rollout stays open after its last server, and goes back by itself if the release fails.
+    /// How long a rollout stays open after its last server is updated. If the release fails in that
+    /// time, it is rolled back automatically.
     #[serde(with = "Field::<4>")]
     pub watch: Duration,
-    /// Silence after which a server that gets no users leaves the count.
+    /// How long a server without traffic may be unreachable before it is marked absent.
     #[serde(with = "Field::<4>")]
     pub absent_after: AbsentAfter,
-    /// Regard for the zones of the servers.
+    /// How permits take the servers' zones into account.
     #[serde(with = "Field::<5>")]
     pub zones: ZonePolicy,
 }
@@ -209,9 +212,9 @@ pub struct Cap {
     pub count: Option<u32>,
     /// Maximum percentage of the members, rounded down.
     pub percent: Option<u8>,
-    /// Whether half of the members or more may go.
+    /// Whether half of the members or more may be out of service at once.
     pub allow_half: bool,
-    /// Whether the only member may go.
+    /// Whether the only member may go out of service.
     pub allow_downtime: bool,
 }
 
@@ -259,7 +262,8 @@ pub enum CapError {
     SingleServer,
 }
 
-/// Names the consent for one rollout. The audit log has the words of refusals, so those of lower levels must stay.
+/// Returns the hint on allowing downtime for one rollout. The audit log stores rejection messages,
+/// so the text at lower levels must not change.
 fn allow_once_hint() -> &'static str {
     match baton_base::codec::readable_level() >= baton_base::level::Level::SIXTH {
         true => ". To allow it once, give that option to baton deploy or baton rollback",
@@ -268,10 +272,10 @@ fn allow_once_hint() -> &'static str {
 }
 
 impl Cap {
-    /// Returns k: the number of `members` that may be out of service at once. An empty set gives 0.
+    /// Returns k: how many of `members` may be out of service at once. An empty set gives 0.
     ///
     /// # Errors
-    /// The cap allows nobody to go, or too many; see [`CapError`].
+    /// The cap lets no member go out of service, or too many.
     pub fn limit(&self, members: usize) -> Result<u32, CapError> {
         let members = u32::try_from(members).unwrap_or(u32::MAX);
         match members {
@@ -393,7 +397,7 @@ mod tests {
         assert_eq!(limit("1", 1), Err(CapError::SingleServer));
     }
 
-    /// Programs send these changes as JSON, and the log holds them in another format.
+    /// API clients send these changes as JSON, and the log stores them in another format.
     #[test]
     fn policy_change_round_trips_through_json_and_the_log_format() {
         let change = PolicyChange {

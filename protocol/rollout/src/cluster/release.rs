@@ -1,4 +1,4 @@
-//! Releases that are registered in the mesh.
+//! The releases that are registered in the mesh: verifying a new one, and evicting old ones.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +25,7 @@ pub struct RegisteredRelease {
     pub publisher: KeyId,
     /// Log entry that registered the release.
     pub registered_at: LogIndex,
-    /// Whether the release is older than this log, and was signed anew when the log began.
+    /// Whether the release predates this log, and was signed again when the log began.
     #[serde(with = "Field::<3>")]
     pub is_inherited: bool,
 }
@@ -46,7 +46,8 @@ impl ClusterState {
         now: UnixTime,
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let id = signed.id();
-        // Another key replaces that of the first signature only if this one was revoked.
+        // A second signature replaces the first only if the first key may not publish the release
+        // anymore.
         if self.releases.get(&id).is_some_and(|known| self.check_publisher(known).is_ok()) {
             return Ok(Vec::new());
         }
@@ -88,7 +89,8 @@ impl ClusterState {
         known.map_or(Ok(()), |known| release::check(known, &release.header.service))
     }
 
-    /// Deletes the oldest unused release of `service` if the limit is reached, to make room for one more.
+    /// Deletes the oldest unused release of `service` if the limit is reached, to make room for one
+    /// more.
     fn evict_oldest_if_full(&mut self, service: &ServiceName) -> Result<(), CommandRejection> {
         let of_service = || self.releases.iter().filter(|(_, it)| it.header.service == *service);
         if of_service().count() < RELEASES_PER_SERVICE {

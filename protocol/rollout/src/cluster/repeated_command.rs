@@ -1,7 +1,9 @@
-//! Orders that repeat the goal of the rollout under way (rule Repetition of `docs/safety.md`).
+//! Operator commands that have the same goal as the active rollout (rule Repetition of
+//! `docs/safety.md`).
 //!
-//! People repeat a command after Ctrl-C or a lost connection, and cannot know how far the first one has come. The log decides what the
-//! second order means, because only there the two have a certain sequence.
+//! Admins repeat a command after Ctrl-C or a lost connection, without knowing how far the first one
+//! got. The state machine decides what the second command means, because only the log puts the two
+//! in a definite order.
 
 use crate::cluster::ClusterState;
 use crate::cluster::command::{ClusterCommand, NewRollout, RolloutDirection, RolloutOperation};
@@ -18,17 +20,17 @@ use baton_base::id::{GroupName, NodeId, RolloutId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
 
-/// Meaning of an order whose goal the rollout under way has already.
+/// What to do with a command whose goal the active rollout already has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepeatAction {
-    /// The rollout goes on as it is, and the person waits for it.
+    /// The rollout continues unchanged, and the admin waits for it.
     Follow(RolloutId),
-    /// The rollout has failed, and is tried again: the person may have mended the cause.
+    /// The rollout has failed and is tried again, because the admin may have fixed the cause.
     Retry(RolloutId),
 }
 
 impl Group {
-    /// Returns whether the rollout under way was ordered as a return to an earlier release.
+    /// Returns whether the active rollout was started as a rollback to an earlier release.
     pub fn is_requested_rollback(&self) -> bool {
         self.active().is_some_and(|rollout| {
             self.stable != Some(rollout.release) && self.completed.contains(&rollout.release)
@@ -49,7 +51,7 @@ impl Group {
             == self.settings.newest
     }
 
-    /// Returns whether a restart has passed a server whose configuration has changed again since.
+    /// Returns whether the configuration of a server has changed again since the restart passed it.
     fn has_outdated_restart(&self, only: Option<NodeId>) -> bool {
         let is_outdated =
             |member: &GroupMember| member.running.is_some() && member.outdated.is_some();
@@ -59,7 +61,8 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns what a command means for the rollout under way; `None` if the command has another goal.
+    /// Returns what a command means for the rollout under way; `None` if the command has another
+    /// goal.
     pub fn repeat_action(&self, command: &ClusterCommand) -> Option<RepeatAction> {
         let active = |name: &GroupName| {
             let group = self.groups.get(name)?;
@@ -77,7 +80,8 @@ impl ClusterState {
                     && (only.is_some() || group.has_newest_settings(rollout));
                 (rollout, has_same_goal && !group.has_outdated_restart(*only))
             }
-            // The node has dropped the values that the group has already.
+            // The node has removed the values that the group already has, so a repeated change is
+            // empty.
             ClusterCommand::Settings(SettingsCommand::Change(change)) => {
                 let (group, rollout) = active(&change.group)?;
                 let is_empty = change.vars.is_empty()
@@ -128,16 +132,17 @@ impl ClusterState {
         rollout: &Rollout,
         new: &NewRollout,
     ) -> Option<RepeatAction> {
-        // A follower tries no release twice. A return to an earlier release takes no new settings.
+        // A follower never tries a release twice. A rollback does not pick up new settings.
         let has_same_goal = rollout.release == new.release
             && new.direction != RolloutDirection::Once
             && (group.is_requested_rollback() || group.has_newest_settings(rollout))
             && self.conflicting_rollout(group, Some(new.release)).is_some();
-        // Only a person who says so overrules the error guard.
+        // Only an explicit request to skip the error guard overrules it.
         let failed_guard = !new.skips_guard
             && !rollout.skips_guard
             && rollout.findings.errors.is_some_and(|errors| errors.result == GuardResult::Failed);
-        // Apart from a first release, a blocked rollout waits for the end of a failure that no retry mends.
+        // A blocked rollout waits for the end of a failure that a retry would not fix, unless it is
+        // the group's first release.
         let has_failed = self.awaits_fix(group)
             && !rollout.is_rolling_back()
             && (!rollout.may_start() || group.stable.is_none());
@@ -148,7 +153,8 @@ impl ClusterState {
             .then_some(RepeatAction::Follow(rollout.id))
     }
 
-    /// Applies an order that repeats the goal of a rollout. The answer names that rollout, as the first one did.
+    /// Applies a command that repeats the goal of a rollout. The response names that rollout, like
+    /// the response to the first command.
     pub(super) fn apply_repeat(
         &mut self,
         repetition: RepeatAction,
@@ -157,7 +163,7 @@ impl ClusterState {
         let (RepeatAction::Follow(id) | RepeatAction::Retry(id)) = repetition;
         let mut events = vec![ClusterEvent::RolloutChanged(id)];
         let ClusterCommand::CreateRollout(new) = &verified.command else { return Ok(events) };
-        // An order that was given before the failure is no reason to run a task again.
+        // A command that was submitted before the failure is no reason to run a task again.
         let has_seen_failure = self.group(&new.group)?.generation == new.expected;
         match repetition {
             RepeatAction::Retry(_) if !has_seen_failure => {
@@ -170,7 +176,7 @@ impl ClusterState {
         let rollout = self.active_mut(&new.group)?;
         if new.allow_downtime {
             rollout.limits.allow_downtime = true;
-            // The reason of the block would go on asking for this consent.
+            // Unblock the rollout, or its message would keep asking for this consent.
             if matches!(rollout.phase, RolloutPhase::Blocked { .. }) && !rollout.findings.has_failed
             {
                 rollout.phase = RolloutPhase::running(rollout.rollback_reason().cloned());

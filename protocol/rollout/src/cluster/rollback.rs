@@ -1,5 +1,6 @@
-//! Way back to a release that has served before (rule Way back of `docs/safety.md`). Users may suffer meanwhile, so servers
-//! that are down already do not hold it up.
+//! The rules of a rollback to a release that has served before (rule Way back of `docs/safety.md`).
+//!
+//! Users may be suffering while it runs, so servers that are already down do not hold it up.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -18,44 +19,44 @@ use baton_base::id::{GroupName, NodeId, RolloutId};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 
-/// Longest `min_healthy` for a release that has served before: enough for a process that dies just after its start.
+/// Upper bound on `min_healthy` during a rollback. It is long enough to catch a process that dies
+/// just after its start.
 pub const ROLLBACK_MIN_HEALTHY: Duration = Duration::from_secs(2);
 
-/// Limits that a person has set for one rollback.
+/// Limits that an admin has set for one rollback.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackLimits {
     /// Number of permits that may be open at once, instead of the group's cap.
     pub max_unavailable: Option<u32>,
-    /// Whether the last serving server may go back.
+    /// Whether the last server that is serving may restart.
     pub allow_downtime: bool,
 }
 
-/// Order that sets the limits of a rollback under way.
+/// Command that sets the limits of a running rollback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackLimitsCommand {
-    /// Group that goes back.
     pub group: GroupName,
-    /// Rollout that the order is for. A late order does not affect the next one.
+    /// Rollout that the command is for, so that a late command does not affect the next one.
     pub rollout: RolloutId,
     /// Limits to add to the earlier ones.
     pub limits: RollbackLimits,
-    /// Person who gave the order.
     pub person: String,
 }
 
-/// Rule by which the next server of a group may go back.
+/// Decides whether the next server of a group may roll back.
 #[derive(Clone, Copy, Debug)]
 pub struct RollbackRule<'a> {
     group: &'a Group,
     limits: RollbackLimits,
-    /// Cap of the group, or 0 if that lets nobody go.
+    /// The group's cap, or 0 if that lets no server go out of service.
     usual_limit: u32,
     /// Number of permits that may be open at once.
     pub limit: u32,
 }
 
 impl RollbackRule<'_> {
-    /// Returns whether `node` may restart beside the holders in `disrupted`. `out` has these and all unavailable members.
+    /// Returns whether `node` may restart in addition to the holders in `disrupted`. `out` holds
+    /// these and all unavailable members.
     pub fn admits(
         self,
         disrupted: &BTreeSet<NodeId>,
@@ -73,7 +74,8 @@ impl RollbackRule<'_> {
             && !mutant::active(Mutant::RollbackWaitsForDead)
     }
 
-    /// Returns whether no other server is proven to serve, and the users are better off with this one than without.
+    /// Returns whether `node` must keep running: no other server is proven to serve, and users are
+    /// better off with it than without it.
     pub fn is_indispensable(self, out: &BTreeSet<NodeId>, node: NodeId) -> bool {
         let group = self.group;
         let is_release_failing = group.health.alarms.contains_key(&AlarmKind::ErrorRise)
@@ -94,7 +96,8 @@ impl RollbackRule<'_> {
 }
 
 impl Group {
-    /// Returns whether the rollout under way leads to a release that the group has completed before, and is no restart.
+    /// Returns whether the active rollout leads to a release that the group has completed before,
+    /// and is not a restart.
     pub fn is_rolling_back(&self) -> bool {
         self.active().is_some_and(|rollout| {
             rollout.is_rolling_back()
@@ -102,7 +105,7 @@ impl Group {
         })
     }
 
-    /// Returns whether an earlier rollout has completed the release of this one.
+    /// Returns whether an earlier rollout has already completed the release of `rollout`.
     pub fn is_rollback(&self, rollout: &Rollout) -> bool {
         self.rollouts.iter().any(|earlier| {
             earlier.id < rollout.id
@@ -113,15 +116,16 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns whether the rules of this file hold for a group now.
+    /// Returns whether the rollback rules of this module currently apply to the group.
     pub fn uses_rollback_rule(&self, group: &Group) -> bool {
         self.level >= Level::FOURTH && group.is_rolling_back()
     }
 
-    /// Returns the rule for the permits of a group that goes back.
+    /// Returns the rule for the group's permits, if it is rolling back.
     pub fn rollback_rule<'a>(&self, group: &'a Group) -> Option<RollbackRule<'a>> {
         let limits = group.active().filter(|_| self.uses_rollback_rule(group))?.limits;
-        // A cap that has become impossible since, as a percentage of fewer servers, must not keep the group on a bad release.
+        // The cap may have become impossible, as a percentage of fewer servers. That must not keep
+        // the group on a bad release.
         Some(RollbackRule {
             group,
             limits,

@@ -1,4 +1,6 @@
-//! Rollout: the activation of one release on one group.
+//! The state of a rollout, which installs one release on the servers of one group.
+//!
+//! See [`rollout_lifecycle`](super::rollout_lifecycle) for its transitions.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +17,8 @@ use baton_base::codec::Field;
 use baton_base::id::{GroupName, KeyId, LogIndex, NodeId, ReleaseId, RolloutId};
 use baton_base::time::UnixTime;
 
-/// Kind of the reason for which a rollout is paused or blocked, as far as anything depends on it.
+/// Why a rollout is paused or blocked. Only the reasons that some code depends on are
+/// distinguished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HoldReason {
     /// The next step awaits an approval.
@@ -26,36 +29,35 @@ pub enum HoldReason {
     SharedPage,
     /// A server is not ready on the previous release either.
     IncompleteRollback,
-    /// Any other failure or obstacle.
+    /// Any other failure or blocker.
     Other,
 }
 
 /// Rollout that is under way or has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
-    /// Unique id.
     pub id: RolloutId,
-    /// Group that is updated.
     pub group: GroupName,
     /// Release that the rollout installs.
     pub release: ReleaseId,
     /// Release that a rollback returns to.
     pub previous: Option<ReleaseId>,
-    /// Current state.
     pub phase: RolloutPhase,
     /// Index of the current stage in the policy's stages.
     pub stage: usize,
     /// Step of a blue-green rollout; `None` for other strategies.
     pub switch: Option<SwitchStep>,
-    /// Whether a person has ordered the next stage.
+    /// Whether an admin has promoted the rollout to the next stage.
     pub promoted: bool,
     /// Members that failed on `release`, with their errors.
     pub failed: BTreeMap<NodeId, String>,
-    /// Number of times that a person resumed the rollout. Each time, members that have given up try again.
+    /// Number of times that an admin has resumed the rollout. Each time, members that have given up
+    /// try again.
     pub resumed: u32,
-    /// Person who asked for the rollout.
+    /// Admin who requested the rollout.
     pub person: String,
-    /// Node and request number that created the rollout. A repeated request finds the rollout by them.
+    /// Node and request number that created the rollout. A repeated request finds the rollout by
+    /// them.
     pub origin: (NodeId, u64),
     /// Start, by the leader's wall clock.
     pub created_at: UnixTime,
@@ -73,16 +75,18 @@ pub struct Rollout {
     /// Entry at which the rollout was last resumed.
     #[serde(with = "Field::<4>")]
     pub resumed_at: LogIndex,
-    /// Findings of the leader.
+    /// What the leader has observed during the rollout.
     #[serde(with = "Field::<4>")]
     pub findings: RolloutObservations,
-    /// Limits that a person has set for the way back. From the sixth level on, the consent to downtime holds in both directions.
+    /// Limits that an admin has set for the rollback. From level 6 on, the consent to downtime
+    /// applies in both directions.
     #[serde(with = "Field::<4>")]
     pub limits: RollbackLimits,
-    /// Correction that has ended this rollout.
+    /// Release whose rollout has replaced this one.
     #[serde(with = "Field::<4>")]
     pub replaced_by: Option<ReleaseId>,
-    /// Whether the leader has begun the rollout for stale servers. Any deployment or rollback replaces it.
+    /// Whether the leader has started the rollout to catch up stale servers. Any deployment or
+    /// rollback replaces it.
     #[serde(with = "Field::<4>")]
     pub catches_up: bool,
     /// New settings that the rollout brings.
@@ -91,16 +95,17 @@ pub struct Rollout {
     /// Only member that a restart is for.
     #[serde(with = "Field::<6>")]
     pub only: Option<NodeId>,
-    /// Key that has ordered the deployment.
+    /// Key that started the deployment.
     #[serde(with = "Field::<6>")]
     pub owner: Option<KeyId>,
-    /// Whether that key has given the approval for the next stage. Any pause takes it back.
+    /// Whether the owner has approved the next stage. Any pause withdraws the approval.
     #[serde(with = "Field::<6>")]
     pub approved: bool,
-    /// Kind of the last reason to pause or block. Below the sixth level, only the words of that reason tell it.
+    /// Kind of the last reason to pause or block. `None` below level 6, where it is derived from
+    /// the reason's text.
     #[serde(with = "Field::<6>")]
     pub last_hold: Option<HoldReason>,
-    /// Times that a server has gone back for a comparison.
+    /// Number of times that a server has returned to the previous release for a comparison.
     #[serde(with = "Field::<6>")]
     pub controls: u8,
 }
@@ -110,20 +115,20 @@ pub struct Rollout {
 pub enum RolloutPhase {
     /// Permits for `release` are granted.
     Forward,
-    /// An obstacle blocks the rollout. The rollout continues by itself when the obstacle is gone.
+    /// The rollout cannot proceed. It continues by itself when the blocker is gone.
     Blocked {
-        /// Obstacle, and how to remove it.
+        /// The blocker, and how to remove it.
         reason: String,
         /// Reason of the rollback, if the rollout is rolling back.
         back: Option<String>,
     },
-    /// The rollout waits for a person.
+    /// The rollout waits for an admin.
     Paused {
         /// Reason of the pause, and what to do.
         reason: String,
         /// Reason of the rollback, if the rollout was rolling back.
         back: Option<String>,
-        /// Whether a person ordered the pause. Nothing is wrong in that case.
+        /// Whether an admin requested the pause. Nothing is wrong in that case.
         ordered: bool,
     },
     /// Permits for `previous` are granted.
@@ -138,12 +143,13 @@ pub enum RolloutPhase {
         /// Reason of the rollback.
         reason: String,
     },
-    /// A person stopped the rollout where it was, or a correction replaced it.
+    /// An admin stopped the rollout where it was, or a newer rollout replaced it.
     Aborted,
 }
 
 impl RolloutPhase {
-    /// Returns the phase of a rollout that proceeds: back if `back` gives a reason, forward otherwise.
+    /// Returns the phase of a running rollout: rolling back if `back` gives a reason, forward
+    /// otherwise.
     pub fn running(back: Option<String>) -> Self {
         back.map_or(Self::Forward, |reason| Self::RollingBack { reason })
     }
@@ -155,12 +161,13 @@ impl RolloutPhase {
 }
 
 impl Rollout {
-    /// Returns the refusal of an order that this rollout stands in the way of.
+    /// Returns the rejection for a command that conflicts with this rollout.
     pub fn conflict(&self) -> CommandRejection {
         CommandRejection::Conflict { rollout: self.id, group: self.group.clone() }
     }
 
-    /// Returns the reason of the rollback, if the rollout is rolling back, or was when it was paused or ended.
+    /// Returns the reason of the rollback, if the rollout is rolling back, or was when it was
+    /// paused or ended.
     pub fn rollback_reason(&self) -> Option<&String> {
         match &self.phase {
             RolloutPhase::RollingBack { reason } | RolloutPhase::RolledBack { reason } => {

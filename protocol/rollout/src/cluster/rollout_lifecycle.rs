@@ -1,4 +1,5 @@
-//! Life cycle of rollouts: creation, verdicts, orders of people and end.
+//! The life cycle of a rollout: creating it, applying the coordinator's verdicts and the admins'
+//! actions, and ending it.
 
 use crate::cluster::ClusterState;
 use crate::cluster::command::{
@@ -21,7 +22,7 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
 use baton_release::trust::release::ReleaseError;
 
-/// Order to restart a group, or one of its members.
+/// A request to restart a group, or one of its members.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GroupRestartRequest<'a> {
     pub(super) group: &'a GroupName,
@@ -39,7 +40,8 @@ impl ClusterState {
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let origin = (verified.by, verified.request);
         let group = self.group(&new.group)?;
-        // Any server may order its own restart, which corrects nothing.
+        // A restart never replaces an active rollout: any server may request its own restart, and
+        // that fixes nothing.
         let conflicting = match verified.command {
             ClusterCommand::CreateRollout(_) | ClusterCommand::Settings(_) => {
                 self.conflicting_rollout(group, Some(new.release))
@@ -47,7 +49,8 @@ impl ClusterState {
             _ => group.active(),
         };
         if let Some(active) = conflicting {
-            // The answer to the first request was lost, and the node repeats the request. It gets the same rollout.
+            // If the origin matches, the response to the first request was lost and the node is
+            // retrying. It gets the same rollout.
             return if active.origin == origin {
                 Ok(vec![ClusterEvent::RolloutChanged(active.id)])
             } else {
@@ -59,7 +62,7 @@ impl ClusterState {
         let header = self.releases.get(&new.release).map(|it| &it.header);
         let titles = header.map(|header| header.tasks.as_slice()).unwrap_or_default();
         let tasks = group.tasks_for_rollout(new.release, titles);
-        // Stages try a new release on a few servers first. They must not slow down the way back from a bad one.
+        // Stages try a new release on a few servers first. They must not slow down a rollback.
         let is_proven = group.stable.is_none() || group.completed.contains(&new.release);
         let last_stage = group.policy.stages.len().saturating_sub(1);
         let is_sixth_level = self.level >= Level::SIXTH;
@@ -97,7 +100,7 @@ impl ClusterState {
             last_hold: is_sixth_level.then_some(HoldReason::Other),
         };
         rollout.pause_for_task(None);
-        // A restart must not undo the choice of another service whose first release is still to come.
+        // A restart must not undo a switch to another service whose first release is still to come.
         let is_restart = !matches!(verified.command, ClusterCommand::CreateRollout(_))
             && group.stable == Some(new.release);
         let keeps_service = is_restart && self.level >= Level::FOURTH;
@@ -126,7 +129,8 @@ impl ClusterState {
         Ok(events)
     }
 
-    /// Starts a rollout of the group's stable release. The members to restart are behind until they prove ready again.
+    /// Starts a rollout of the group's stable release. The members to restart count as outdated
+    /// until they prove ready again.
     pub(super) fn restart(
         &mut self,
         index: LogIndex,
@@ -135,7 +139,8 @@ impl ClusterState {
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let GroupRestartRequest { group: name, expected, person, only } = *request;
         let group = self.group(name)?;
-        // A server needs no operator to restart itself, and must not keep other groups busy by that.
+        // A server needs no operator key to restart itself, and must not be able to keep other
+        // groups busy that way.
         if let Some(node) = only.filter(|node| !group.members.contains_key(node)) {
             return Err(CommandRejection::InvalidState(format!(
                 "{} is not in group {name}",
@@ -187,13 +192,15 @@ impl ClusterState {
         Ok(events)
     }
 
-    /// Returns the release of a rollout, if all servers must have its static files before any serves it.
+    /// Returns the release of a rollout, if all servers must have its static files before any
+    /// serves it.
     pub fn assets_to_share(&self, rollout: &Rollout) -> Option<ReleaseId> {
         let has_assets = self.releases.get(&rollout.release)?.header.has_assets;
         (has_assets && !rollout.restart && !rollout.is_rolling_back()).then_some(rollout.release)
     }
 
-    /// Returns whether `permit` belongs to a rollout that restarts services on the release that they run.
+    /// Returns whether `permit` belongs to a rollout that restarts services on the release that
+    /// they run.
     pub fn is_restart_permit(&self, permit: &Permit) -> bool {
         permit.step().is_some_and(|step| {
             let rollouts = self.groups.get(&step.group).map(|group| group.rollouts.iter());
@@ -202,9 +209,12 @@ impl ClusterState {
         })
     }
 
-    /// Moves permits that an aborted rollout left open to the new rollout, which ends their work. While tasks must run
-    /// first or green starts, their holders return to the last complete release instead: a server with a failed release would otherwise
-    /// keep the place under the cap that the task needs.
+    /// Moves the permits that an aborted rollout left open to the new rollout, which finishes their
+    /// work.
+    ///
+    /// While the new rollout waits for its first tasks or for green to start, the holders return to
+    /// the stable release instead. Otherwise a server with a failed release would keep the room
+    /// under the cap that the task needs.
     pub(super) fn reassign_permits(&mut self, name: &GroupName) -> Vec<ClusterEvent> {
         let Some(group) = self.groups.get(name) else { return Vec::new() };
         let Some(active) = group.active() else { return Vec::new() };
@@ -226,10 +236,8 @@ impl ClusterState {
         taken.collect()
     }
 
-    /// Checks whether a rollout could be created now. No other one stands in its way.
-    ///
-    /// # Errors
-    /// The reason why the log would refuse it.
+    /// Checks whether this rollout could be created now, assuming that no other rollout conflicts
+    /// with it.
     pub fn check_rollout(
         &self,
         group: &Group,
@@ -245,7 +253,8 @@ impl ClusterState {
         let header = &release.header;
         self.check_service((&new.group, group), release)?;
         self.check_cap(group, new)?;
-        // What a group runs can restart, and be repaired, also after its publisher was revoked.
+        // The release that a group runs can be restarted and repaired even after its publisher's
+        // key was revoked.
         if group.stable != Some(new.release) {
             let checked = self.check_publisher(release);
             checked.map_err(|error| CommandRejection::Untrusted(error.to_string()))?;
@@ -294,7 +303,8 @@ impl ClusterState {
         }
     }
 
-    /// Checks that a group takes releases of this service. It can always return to a release that it has had.
+    /// Checks that the group accepts releases of this service. A rollback to a release that it has
+    /// completed is always allowed.
     fn check_service(
         &self,
         (name, group): (&GroupName, &Group),
@@ -308,7 +318,7 @@ impl ClusterState {
         }
     }
 
-    /// Returns the refusal of a release of the service `other` on a group that runs `service`.
+    /// Returns the rejection for a release of the service `other` on a group that runs `service`.
     pub fn wrong_service_error(
         &self,
         name: &GroupName,
@@ -441,7 +451,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Pauses a rollout that would reach more users in a freeze window without an order, and returns whether it did.
+    /// Pauses a rollout that would reach more users during a freeze window, unless it was promoted
+    /// or is urgent. Returns whether it paused.
     pub(super) fn pause_in_freeze(
         &mut self,
         name: &GroupName,
@@ -460,8 +471,8 @@ impl ClusterState {
         Ok(true)
     }
 
-    /// Turns the rollout back, together with its open permits. A holder that has begun ends on the previous
-    /// release. A holder that has not begun has nothing left to do.
+    /// Starts rolling back, and retargets the open permits. A holder that has begun ends on the
+    /// previous release. A holder that has not begun has nothing left to do.
     fn start_rollback(
         &mut self,
         name: &GroupName,
@@ -568,7 +579,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Returns the open permits that keep a rollout from its end. That of an absent holder only uses up the cap.
+    /// Returns the open permits that keep a rollout from ending. The permit of an absent holder
+    /// does not, although it counts against the cap.
     pub fn awaited_permits<'a>(
         &'a self,
         group: &'a Group,
@@ -579,7 +591,8 @@ impl ClusterState {
             .filter(move |permit| permit.belongs_to(rollout) && !group.is_absent(permit.node))
     }
 
-    /// Returns whether all servers run a new release, and its rollout stays open for the time of the group's watch.
+    /// Returns whether all servers run the new release, and the rollout only stays open for the
+    /// policy's `watch` time.
     pub fn is_in_watch_period(&self, group: &Group) -> bool {
         let has_arrived = |rollout: &Rollout| {
             rollout.previous.is_some()
@@ -590,8 +603,8 @@ impl ClusterState {
             && group.active().is_some_and(has_arrived)
     }
 
-    /// Returns the members that count and either hold a permit for a rollout or have not proved ready on `release`.
-    /// Maintenance keeps no rollout from its end.
+    /// Returns the counted members that hold a rollout permit or have not proved ready on
+    /// `release`. Maintenance permits are ignored, so they do not keep a rollout from ending.
     pub fn pending_members<'a>(
         &'a self,
         group: &'a Group,
@@ -702,7 +715,8 @@ impl ClusterState {
         events
     }
 
-    /// Checks that the release of a rollout under way may be installed on further servers.
+    /// Checks that the active rollout's release may still be installed on more servers, which a
+    /// revoked publisher key forbids.
     pub(super) fn check_active_publisher(&self, group: &Group) -> Result<(), ReleaseError> {
         let is_new = |rollout: &&Rollout| {
             !rollout.is_rolling_back() && group.stable != Some(rollout.release)
@@ -711,7 +725,7 @@ impl ClusterState {
         release.map_or(Ok(()), |release| self.check_publisher(release))
     }
 
-    /// Clears the failures of a rollout that goes on. The holders try again under the same permits.
+    /// Clears the failures of a resumed rollout. The holders try again under the same permits.
     pub(super) fn retry_failed_permits(
         &mut self,
         name: &GroupName,
@@ -721,7 +735,7 @@ impl ClusterState {
         if let Some(active) = active.filter(|_| self.level >= Level::FOURTH) {
             active.resumed_at = self.applied;
         }
-        // A control server that has failed follows the rollout again.
+        // A control server (see [`Rollout::is_control`]) that has failed follows the rollout again.
         let target =
             self.active(name).ok().filter(|active| active.controls > 0).and_then(Rollout::target);
         let permits = self.permits.values_mut();
@@ -765,7 +779,7 @@ fn no_active_rollout(name: &GroupName) -> CommandRejection {
     CommandRejection::Unknown(format!("rollout under way on {name}"))
 }
 
-/// Lets a rollout go on in its direction, without the failures so far.
+/// Lets a rollout continue in its current direction, and clears its failures so far.
 pub(super) fn begin_attempt(rollout: &mut Rollout) {
     if !rollout.is_rolling_back() {
         rollout.failed.clear();
@@ -787,7 +801,7 @@ fn resume(rollout: &mut Rollout) -> Result<(), CommandRejection> {
         );
         return Err(CommandRejection::InvalidState(text));
     }
-    // The person has seen the failures, and the guard would only find the same errors again.
+    // The admin has seen the failures, and the guard would only find the same errors again.
     rollout.skips_guard |=
         rollout.findings.errors.is_some_and(|it| it.result == GuardResult::Failed);
     rollout.promoted = false;

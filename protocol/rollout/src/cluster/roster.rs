@@ -1,4 +1,5 @@
-//! Members and voters.
+//! The roster: which nodes are members of the mesh, and which of them are voters in the consensus.
+//! Handles founding, joining and removal.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,13 +24,12 @@ use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
 use baton_mesh::trust::chain;
 use baton_mesh::trust::credential::Scope;
 
-/// Maximum number of addresses of one member.
 pub const ADDRESSES_MAX: usize = 4;
 
 /// Member of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Name of the node, for people.
+    /// Human-readable name of the node.
     pub name: NodeName,
     /// Role, which says whether the node runs services.
     pub role: MemberRole,
@@ -47,7 +47,7 @@ pub struct Member {
     pub voter: Option<VoterId>,
     /// Number of the last request for maintenance that this member sent.
     pub last_maintenance: u64,
-    /// Groups for which an operator has named the member.
+    /// Groups to which an operator has explicitly admitted the member.
     #[serde(with = "Field::<4>")]
     pub admitted_to: BTreeSet<GroupName>,
     /// Whether the member has left, and waits for its removal.
@@ -56,18 +56,19 @@ pub struct Member {
 }
 
 impl Member {
-    /// Returns whether an operator or a token has named this very group for the member. A right to all groups is not enough:
-    /// root on a staging server could then get the users of production.
+    /// Returns whether an operator or a join token has named this specific group for the member. A
+    /// right to all groups is not enough, because root on a staging server could then get
+    /// production traffic.
     pub fn is_admitted_to(&self, group: &GroupName) -> bool {
         self.admitted_to.contains(group)
             || matches!(&self.rights.groups, Scope::Only(named) if named.contains(group))
     }
 }
 
-/// Fate of the join token of a member that is removed.
+/// What happens to the join token of a removed member.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum TokenOnRemoval {
-    /// Whoever controls the server may have its token.
+    /// The token is withdrawn, because whoever controls the server may have it.
     Withdrawn,
     Kept,
 }
@@ -189,7 +190,8 @@ impl ClusterState {
         if self.has_left(node) {
             return Err(CommandRejection::NotMember);
         }
-        // The cap of the voters was checked when the permit was granted, and the node did not vote then.
+        // A node in maintenance must not become a voter: the voters' cap was checked when its
+        // permit was granted, and it did not vote then.
         if let Some(permit) = self.permit_of(node).filter(|it| it.maintenance().is_some()) {
             return Err(CommandRejection::Permit(permit.id));
         }
@@ -203,7 +205,8 @@ impl ClusterState {
         Ok(vec![ClusterEvent::VoterAllotted(voter, node), ClusterEvent::RosterChanged])
     }
 
-    /// Refuses a voter, which the others would cut off while they still need it.
+    /// Fails if `node` is a voter, because the other nodes would disconnect it while they still
+    /// need its vote.
     pub(super) fn check_not_voter(&self, node: NodeId) -> Result<(), CommandRejection> {
         if !self.is_voter(node) {
             return Ok(());
@@ -242,7 +245,8 @@ impl ClusterState {
         Ok([vec![ClusterEvent::RosterChanged], self.leave_all_groups(node)].concat())
     }
 
-    /// Takes `node` out of the members and the watchers of each group. Its open permits go on counting there.
+    /// Removes `node` from the members and watchers of every group. Its open permits still count
+    /// there.
     pub(super) fn leave_all_groups(&mut self, node: NodeId) -> Vec<ClusterEvent> {
         let mut events = Vec::new();
         let member = self.members.get(&node).or_else(|| self.removed.get(&node));
@@ -270,7 +274,8 @@ impl ClusterState {
         events
     }
 
-    /// Deliberate mistake that the simulator must find: returns the lowest id that no voter has at the moment.
+    /// An injected bug that the simulator must find: returns the lowest id that no current voter
+    /// has.
     fn reused_voter_id_for_mutant(&self) -> Option<VoterId> {
         if !mutant::active(Mutant::VoterIdReused) {
             return None;
@@ -278,13 +283,14 @@ impl ClusterState {
         (1..).map(VoterId).find(|id| self.voters.node(*id).is_none())
     }
 
-    /// Returns the name of a present or former member, or the start of its id.
+    /// Returns the name of a current or former member, or else the start of its id.
     pub fn node_name(&self, node: NodeId) -> String {
         let member = self.members.get(&node).or_else(|| self.removed.get(&node));
         member.map_or_else(|| node.short(), |member| member.name.to_string())
     }
 
-    /// Returns the version of a release, or the beginning of its id if the log has forgotten the release.
+    /// Returns the version of a release, or the beginning of its id if the log has forgotten the
+    /// release.
     pub fn version_of(&self, release: ReleaseId) -> String {
         let known = self.releases.get(&release);
         known.map_or_else(|| release.short(), |it| it.header.version.to_string())
@@ -295,8 +301,8 @@ impl ClusterState {
         self.voters.all().any(|(_, voter)| voter == node)
     }
 
-    /// Takes over the voters that the consensus has agreed on. An id that has left is never reused, so its member can
-    /// get a new one.
+    /// Stores the voter set that the consensus has agreed on. A voter id is never reused, so a
+    /// member that has stopped voting loses its id, and can get a new one.
     pub(super) fn set_voters(&mut self, membership: &VoterSet) {
         let left = |id: &VoterId| self.voters.node(*id).is_some() && membership.node(*id).is_none();
         for member in Arc::make_mut(&mut self.members).values_mut() {
@@ -309,7 +315,7 @@ impl ClusterState {
         Arc::make_mut(&mut self.members).get_mut(&node).ok_or_else(|| unknown_node(node))
     }
 
-    /// Refuses an incarnation of `node` that is not the current one in the log.
+    /// Fails unless `incarnation` is the one that the log has for `node`.
     pub(super) fn check_incarnation(
         &self,
         node: NodeId,

@@ -1,5 +1,6 @@
-//! Signed commands. The node that gives a command signs it, and an operator also signs each order. So the leader can delay or
-//! refuse a command, but cannot invent or change one.
+//! Signatures on commands. The submitting node signs every command, and an operator key also signs
+//! each operator command. The leader can therefore delay or reject a command, but cannot forge or
+//! change one.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,26 +19,26 @@ pub struct CommandAuthor<'a> {
     pub mesh: MeshId,
     /// Secret key of the node.
     pub key: &'a SecretKey,
-    /// Operator for whom the node gives orders, if it may give any.
+    /// Operator key with which the node signs operator commands, if it has one.
     pub operator: Option<&'a Signer>,
 }
 
-/// Command with the node that gives it.
+/// The signed content: a command, and the node that submits it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandEnvelope {
     /// Mesh that the command is for.
     pub mesh: MeshId,
-    /// Node that gives the command.
     pub by: NodeId,
-    /// Number that the node gave to the request. The node finds the answer in the log by this number.
+    /// Number that the node gave to the request. The node finds the result in the log by this
+    /// number.
     pub request: u64,
-    /// Last log entry that the node had applied when a person gave the order.
+    /// Last log entry that the node had applied when the command was submitted. Limits how late a
+    /// replay is accepted.
     pub after: LogIndex,
-    /// Requested change.
     pub command: ClusterCommand,
 }
 
-/// Statement with its signatures.
+/// An encoded [`CommandEnvelope`] with its signatures.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedCommand {
     /// Encoded [`CommandEnvelope`].
@@ -45,7 +46,7 @@ pub struct SignedCommand {
     pub bytes: Vec<u8>,
     /// Signature of `bytes` by the node.
     pub by_node: Signature,
-    /// Signature of `bytes` by an operator, for orders.
+    /// Signature of `bytes` by an operator key, for operator commands.
     pub by_operator: Option<OperatorSignature>,
 }
 
@@ -58,7 +59,8 @@ pub struct OperatorSignature {
     pub signature: Signature,
 }
 
-/// Order that a node has drafted and an operator outside the mesh has signed. The node's own signature is still missing.
+/// A command that a node has drafted and an operator outside the mesh has signed. The node's own
+/// signature is still missing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExternallySignedCommand {
     /// Encoded [`CommandEnvelope`].
@@ -69,15 +71,13 @@ pub struct ExternallySignedCommand {
 }
 
 impl ExternallySignedCommand {
-    /// Signs a statement. The caller has checked that it is the intended order.
+    /// Signs an encoded [`CommandEnvelope`]. The caller must have checked that it holds the
+    /// intended command.
     pub fn sign(operator: &Signer, statement: Vec<u8>) -> Self {
         Self { by_operator: OperatorSignature::sign(operator, &statement), statement }
     }
 
-    /// Checks the signature of the operator, and returns the order with the operator's credential.
-    ///
-    /// # Errors
-    /// See [`VerifyCommandError`].
+    /// Checks the operator's signature, and returns the command with the operator's credential.
     pub fn verify(
         &self,
         mesh: MeshId,
@@ -125,7 +125,7 @@ pub enum VerifyCommandError {
 }
 
 impl SignedCommand {
-    /// Signs a command. Only an order also gets the signature of the operator.
+    /// Signs a command. Only an operator command also gets the operator's signature.
     pub fn sign(
         author: CommandAuthor<'_>,
         request: u64,
@@ -141,18 +141,12 @@ impl SignedCommand {
     }
 
     /// Decodes the command without checking its signatures.
-    ///
-    /// # Errors
-    /// The bytes are no command of this version.
     pub fn statement(&self) -> Result<CommandEnvelope, DecodeError> {
         codec::decode(&self.bytes)
     }
 
-    /// Checks the signatures, and returns the command with its authors.
-    /// [`Fleet::check_author`](crate::cluster::ClusterState::check_author) checks their rights.
-    ///
-    /// # Errors
-    /// See [`VerifyCommandError`].
+    /// Checks the signatures, and returns the command with the operator's credential, if any.
+    /// [`Fleet::check_author`](crate::cluster::ClusterState::check_author) checks the rights.
     pub fn verify(&self) -> Result<(CommandEnvelope, Option<Credential>), VerifyCommandError> {
         let statement = self.statement()?;
         key::verify(&statement.by.0, SignaturePurpose::Command, &self.bytes, &self.by_node)?;
@@ -169,8 +163,8 @@ pub struct LogCommand {
     pub signed: SignedCommand,
     /// Time by the leader's wall clock, for the audit log and for expiry dates.
     pub at: UnixTime,
-    /// Reason why the leader refuses the command, if the replicated state does not show it. The refusal is in the log so that
-    /// a request that was sent twice gets only one answer.
+    /// Why the leader rejects the command, for reasons that the cluster state does not show. The
+    /// rejection is in the log so that a request that was sent twice gets only one result.
     pub refusal: Option<String>,
 }
 
@@ -179,15 +173,13 @@ pub struct LogCommand {
 pub struct VerifiedCommand {
     /// Mesh that the command is for.
     pub mesh: MeshId,
-    /// Node that gave the command.
     pub by: NodeId,
     /// Number that the node gave to the request.
     pub request: u64,
-    /// Last log entry that the node had applied when a person gave the order.
+    /// Last log entry that the node had applied when the command was submitted.
     pub after: LogIndex,
-    /// Operator who gave the order.
+    /// Credential of the operator key that signed the command.
     pub operator: Option<Credential>,
-    /// Requested change.
     pub command: ClusterCommand,
     /// Hash of the statement that the authors have signed.
     pub hash: [u8; 32],
@@ -198,10 +190,7 @@ pub struct VerifiedCommand {
 }
 
 impl VerifiedCommand {
-    /// Reads a command from the log, and checks its signatures.
-    ///
-    /// # Errors
-    /// See [`VerifyCommandError`].
+    /// Decodes a command from the log, and checks its signatures.
     pub fn read(bytes: &[u8]) -> Result<Self, VerifyCommandError> {
         let LogCommand { signed, at, refusal } = codec::decode(bytes)?;
         let hash = *blake3::hash(&signed.bytes).as_bytes();

@@ -1,6 +1,8 @@
-//! Seat of a group: the one server that may run its workers with `once` (rule Once of `docs/safety.md`).
+//! The singleton lease of a group: the right of one server to run the workers that are marked
+//! `once` (rule Once of `docs/safety.md`).
 //!
-//! A seat has no time limit. It becomes free when its server has stopped those workers after a recall, or when a person says that it is off.
+//! The lease never expires. It becomes free when its holder has stopped those workers after a
+//! recall, or when an admin declares that the holder is off.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,22 +14,23 @@ use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId};
 /// Right of one server to run the workers with `once`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SingletonLease {
-    /// Entry that has given it.
+    /// Log entry that granted the lease.
     pub id: LogIndex,
-    /// Server that has it.
+    /// Server that holds the lease.
     pub node: NodeId,
-    /// Whether the server must stop them. That is never taken back, so its report of the stop stays true.
+    /// Whether the holder must stop the workers. A recall is never undone, so the holder's report
+    /// that they have stopped stays true.
     pub is_recalled: bool,
 }
 
-/// Decision of the leader about a seat.
+/// The leader's decision about a singleton lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseChange {
-    /// Gives the free seat to a server.
+    /// Grants the free lease to a server.
     Give(NodeId),
-    /// Recalls the seat with this id.
+    /// Recalls the lease with this id.
     Recall(LogIndex),
-    /// Frees the recalled seat with this id.
+    /// Frees the recalled lease with this id.
     Free(LogIndex),
 }
 
@@ -37,7 +40,7 @@ impl ClusterState {
         self.releases.get(&release).is_some_and(|known| known.header.has_once)
     }
 
-    /// Whether a group runs or rolls out such a release.
+    /// Whether the group runs or rolls out a release with a `once` worker.
     pub fn needs_singleton_lease(&self, group: &Group) -> bool {
         let next = group.active().map(|rollout| rollout.release);
         group
@@ -47,7 +50,8 @@ impl ClusterState {
             .any(|release| self.has_once_worker(release))
     }
 
-    /// Returns the removed server of this name that still has a seat. Its successor may have the same name.
+    /// Returns the removed server of this name that still holds a singleton lease. Its replacement
+    /// may have the same name.
     pub fn removed_lease_holder(&self, name: &str) -> Option<NodeId> {
         let mut holders = self.groups.values().filter_map(|group| Some(group.settings.seat?.node));
         holders.find(|node| !self.members.contains_key(node) && self.node_name(*node) == name)
@@ -68,7 +72,7 @@ impl ClusterState {
                 Some(SingletonLease { is_recalled: true, ..lease })
             }
             (Some(lease), LeaseChange::Free(id)) if lease.id == id && lease.is_recalled => None,
-            // The leader repeats a decision until it sees it.
+            // The leader repeats a decision until it sees it applied, so duplicates are ignored.
             _ => return Ok(Vec::new()),
         };
         Ok(vec![ClusterEvent::GroupChanged(name.clone())])

@@ -1,4 +1,5 @@
-//! Suspensions of a whole group, which last until a person ends them: maintenance, and a freeze.
+//! Suspensions of a whole group, which last until an admin ends them: maintenance mode (visitors
+//! get a 503 page) and a freeze (no new releases).
 
 use serde::{Deserialize, Serialize};
 
@@ -19,48 +20,45 @@ pub enum SuspensionKind {
     Freeze,
 }
 
-/// Suspension in force.
+/// An active suspension.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspension {
-    /// Entry that has begun it.
+    /// Log entry that started the suspension.
     pub id: LogIndex,
     /// Time of that entry.
     pub since: UnixTime,
-    /// Person who has given the reason.
+    /// Admin who gave the reason.
     pub person: String,
-    /// Reason, for colleagues. Users never see it.
+    /// Reason, for other admins. Visitors never see it.
     pub reason: String,
 }
 
-/// Order that begins or ends a suspension.
+/// Command that starts or ends a suspension.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SuspensionCommand {
-    /// Group that is meant.
     pub group: GroupName,
-    /// Kind of the suspension.
     pub kind: SuspensionKind,
     /// Reason; `None` ends the suspension.
     pub reason: Option<String>,
-    /// Person who gave the order.
     pub person: String,
 }
 
-/// State of the sites that one balancer has for a group in maintenance.
+/// How far one balancer has closed the sites of a group in maintenance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SiteClosure {
-    /// Some location does not have baton's lines, so its users still reach the service.
+    /// Some `location` block lacks baton's configuration, so its visitors still reach the service.
     Incomplete,
-    /// New requests get the page, and earlier connections are still open.
+    /// New requests get the maintenance page, but earlier connections are still open.
     Draining,
     /// No user reaches the service.
     Closed,
 }
 
-/// Id of a maintenance, with that state.
+/// The id of a maintenance suspension, and how far a balancer has closed the sites for it.
 pub type ClosureReport = (LogIndex, SiteClosure);
 
 impl SuspensionKind {
-    /// Returns the word for people, which is also that of its command.
+    /// Returns the name that messages use, which is also that of the CLI command.
     pub fn name(self) -> &'static str {
         match self {
             Self::Maintenance => "maintenance",
@@ -85,7 +83,8 @@ impl Group {
         self.settings.suspensions.get(&SuspensionKind::Maintenance)
     }
 
-    /// Whether the page of a maintenance is up to each server, because users come straight to baton's site for the group's files.
+    /// Whether each server must show the maintenance page itself, because visitors reach the
+    /// group's site directly, without a balancer.
     pub fn servers_show_maintenance_page(&self) -> bool {
         let kind = self.settings.definition.as_ref().and_then(|definition| definition.layout.kind);
         !self.is_watched() && kind.is_some_and(|kind| kind.is_site())

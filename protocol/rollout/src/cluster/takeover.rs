@@ -8,7 +8,8 @@ use baton_mesh::consensus::VoterSet;
 use baton_mesh::trust::takeover::SignedTakeover;
 
 impl ClusterState {
-    /// Returns this state with other voters, as the start of a log that begins after `at`.
+    /// Returns a copy of this state with other voters, as the start of a log that begins after
+    /// `at`.
     #[must_use]
     pub fn continued_at(&self, at: LogIndex, voters: &VoterSet) -> Self {
         let mut cluster = self.clone();
@@ -17,7 +18,7 @@ impl ClusterState {
         cluster
     }
 
-    /// Removes the lost servers. A person has stated that they are off, so that their permits no longer count.
+    /// Removes the lost servers. An admin has declared them off, so their permits are closed.
     pub(super) fn record_takeover(
         &mut self,
         signed: &SignedTakeover,

@@ -1,7 +1,9 @@
-//! Tasks of rollouts: each runs once for a release and a group, on one server or on one after the other.
+//! Tasks: commands such as database migrations that a rollout runs once per release and group,
+//! either on one server or on each server in turn.
 //!
-//! The server holds a permit while the task runs, so it is counted as out of service, and nothing else happens to it. A
-//! task that has failed, or whose end nobody knows, is never repeated without a person's order.
+//! The server holds a permit while the task runs, so it counts as out of service, and nothing else
+//! happens to it. A task that has failed, or whose outcome is unknown, is repeated only at an
+//! admin's request.
 
 use core::fmt;
 use std::collections::BTreeSet;
@@ -25,13 +27,14 @@ use baton_spec::task::{TaskSummary, TaskTime};
 /// Task of a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutTask {
-    /// Name and time.
+    /// The task's name, and when it runs.
     pub title: TaskSummary,
     /// Result; `None` until the task has ended.
     pub outcome: Option<TaskOutcome>,
     /// Permit under which the task ran last.
     pub permit: Option<PermitId>,
-    /// Progress of a task that runs on each server. It has succeeded once it has done so on all.
+    /// Progress of a task that runs on each server. The task has succeeded once it has succeeded on
+    /// all of them.
     #[serde(with = "Field::<4>")]
     pub servers: TaskProgress,
 }
@@ -48,18 +51,12 @@ pub struct TaskProgress {
 /// Result of a task, or of a run of a job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TaskOutcome {
-    /// The command has ended with exit code 0, or a person says that the work is done.
+    /// The command exited with code 0, or an admin has declared the work done.
     Succeeded,
     /// The command has ended with another exit code, or could not be started.
-    Failed {
-        /// Description of the failure.
-        reason: String,
-    },
-    /// The command was interrupted, so that nobody knows how far it came.
-    Unknown {
-        /// Description of the interruption.
-        reason: String,
-    },
+    Failed { reason: String },
+    /// The command was interrupted, so it is unknown how far it got.
+    Unknown { reason: String },
 }
 
 /// Purpose of a permit for a task.
@@ -67,16 +64,14 @@ pub enum TaskOutcome {
 pub struct TaskRun {
     /// Rollout that the task belongs to.
     pub rollout: RolloutId,
-    /// Group of the rollout.
     pub group: GroupName,
     /// Release that brings the task.
     pub release: ReleaseId,
-    /// Name of the task.
     pub name: TaskName,
 }
 
 impl TaskOutcome {
-    /// Returns the outcome with a reason that leaves room for the words around it.
+    /// Returns the outcome with its reason truncated, to leave room for the rest of a message.
     #[must_use]
     pub fn shortened(&self) -> Self {
         let shorten = |reason: &String| text::shorten(reason, REASON_BYTES_MAX / 2);
@@ -99,7 +94,8 @@ impl fmt::Display for TaskOutcome {
 }
 
 impl RolloutTask {
-    /// Returns whether a person must decide about this task.
+    /// Returns whether the task has failed or was interrupted, so that an admin must decide about
+    /// it.
     pub fn is_unsettled(&self) -> bool {
         matches!(&self.outcome, Some(TaskOutcome::Failed { .. } | TaskOutcome::Unknown { .. }))
     }
@@ -130,7 +126,8 @@ impl Rollout {
         !self.is_rolling_back() && self.next_task(TaskTime::Before).is_some()
     }
 
-    /// Pauses the rollout if a person must decide about one of its tasks. `server` has just run the task.
+    /// Pauses the rollout if an admin must decide about one of its tasks. `server` has just run the
+    /// task.
     pub(super) fn pause_for_task(&mut self, server: Option<&str>) {
         let Some(task) = self.tasks.iter().find(|task| task.is_unsettled()) else { return };
         let (name, group) = (&task.title.name, &self.group);
@@ -159,7 +156,8 @@ impl Rollout {
 }
 
 impl Group {
-    /// Returns the position of the rollout to forget first: the oldest one whose tasks no later rollout asks for.
+    /// Returns the position of the rollout to drop from the history first: the oldest one whose
+    /// task results no later rollout needs.
     pub(super) fn least_needed_rollout(&self) -> usize {
         let is_needed = |rollout: &Rollout| {
             let ran = rollout
@@ -171,8 +169,8 @@ impl Group {
         self.rollouts.iter().position(|rollout| !is_needed(rollout)).unwrap_or(0)
     }
 
-    /// Returns the tasks of a new rollout. What earlier rollouts of the release have done is not repeated, and what they
-    /// have left unclear stays so.
+    /// Returns the tasks for a new rollout of `release`. Tasks that succeeded in earlier rollouts
+    /// of it are not repeated, and unknown outcomes stay unknown.
     pub fn tasks_for_rollout(
         &self,
         release: ReleaseId,
@@ -203,13 +201,15 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns the permit under which a task of this group runs, or is about to. The rollout may be an earlier one.
+    /// Returns the permit under which a task of this group runs, or is about to. The rollout may be
+    /// an earlier one.
     pub fn task_permit(&self, group: &GroupName) -> Option<&Permit> {
         let is_of = |permit: &&Permit| permit.task().is_some_and(|task| task.group == *group);
         self.permits.values().find(is_of)
     }
 
-    /// Returns the permit that keeps `node` from running a task of the group `name`. A server runs one task at a time.
+    /// Returns the permit that keeps `node` from running a task of the group `name`. A server runs
+    /// one task at a time.
     pub fn permit_blocking_task(&self, name: &GroupName, node: NodeId) -> Option<&Permit> {
         self.permit_in(name, node).or_else(|| self.permits_of(node).find(|it| it.task().is_some()))
     }
@@ -241,7 +241,8 @@ impl ClusterState {
         if let Some(open) = of_group.or_else(|| self.permit_blocking_task(name, node)) {
             return Err(CommandRejection::Permit(open.id));
         }
-        // The service of the server goes on, so the task takes nothing away, like a repair.
+        // The server's service keeps running, so the task is admitted like a repair, which disrupts
+        // nothing.
         self.check_group_caps(node, (Some(name), PermitKind::Repair), &decision.unavailable)?;
         let id = PermitId { granted_at: index, ordinal: 0 };
         let (also_in, phase) = (BTreeSet::new(), PermitPhase::Granted);
@@ -250,8 +251,8 @@ impl ClusterState {
         Ok(vec![ClusterEvent::PermitChanged(id, node)])
     }
 
-    /// Records the result of a task whose permit closes. Without success, the rollout pauses. A later rollout of the same
-    /// release may have begun meanwhile.
+    /// Records the result of a task whose permit closes. Without success, the rollout pauses. A
+    /// later rollout of the same release may have begun meanwhile.
     pub(super) fn end_task(&mut self, permit: &Permit, outcome: &TaskOutcome) -> Vec<ClusterEvent> {
         let Some(run) = permit.task() else { return Vec::new() };
         let server = self.node_name(permit.node);
@@ -280,7 +281,8 @@ impl ClusterState {
         events
     }
 
-    /// Ends the tasks that have run on each server. Any command may bring that about, such as the quarantine of the last one.
+    /// Completes the per-server tasks that have run on every server. Any command can cause that,
+    /// for example by quarantining the last remaining server.
     pub(super) fn complete_tasks(&mut self) -> Vec<ClusterEvent> {
         let is_complete = |name: &GroupName, task: &RolloutTask| {
             let done = &task.servers.done;
@@ -305,7 +307,7 @@ impl ClusterState {
         events
     }
 
-    /// Settles a task that has failed or was interrupted, by order of a person, and continues the rollout.
+    /// Settles a failed or interrupted task at an admin's request, and continues the rollout.
     pub(super) fn settle_task(
         &mut self,
         name: &GroupName,
@@ -320,7 +322,7 @@ impl ClusterState {
         let settled = active.tasks.iter_mut().find(|it| it.title.name == *task);
         let settled = settled
             .ok_or_else(|| CommandRejection::Unknown(format!("task {task} in {rollout}")))?;
-        // A late copy of an order to run the task again would otherwise run it once more.
+        // Otherwise a late duplicate of a command to run the task again would run it once more.
         if !settled.is_unsettled() || settled.permit != permit {
             return Err(CommandRejection::InvalidState(format!("the task {task} has not failed")));
         }

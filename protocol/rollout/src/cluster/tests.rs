@@ -1,4 +1,5 @@
-//! A replicated state for tests, to which they apply one command after the other.
+//! Test fixture: a cluster state to which tests apply commands one at a time. Nodes are identified
+//! by small numbers.
 
 mod encodings;
 mod ownership;
@@ -39,7 +40,7 @@ use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
 use baton_spec::task::TaskSummary;
 
-/// Replicated state to which tests apply one command after the other.
+/// A cluster state with one group, and helpers that sign and apply commands.
 pub(crate) struct TestCluster {
     pub(crate) cluster: ClusterState,
     pub(crate) group: GroupName,
@@ -75,7 +76,6 @@ fn candidate(certificate: NodeCertificate, number: u8) -> JoinCandidate {
     }
 }
 
-/// Returns a join token that expires at 100.
 /// Returns the root key of a mesh and a signer with all rights, for the tests of other modules.
 pub(crate) fn test_signer() -> (SecretKey, Signer) {
     let [root, key] = [200, 201].map(|byte| SecretKey::from_seed([byte; 32]));
@@ -84,6 +84,7 @@ pub(crate) fn test_signer() -> (SecretKey, Signer) {
     (root, signer)
 }
 
+/// Returns a join token that expires at time 100.
 pub(crate) fn new_token(number: u8, uses: u32, rights: ServerRights) -> JoinToken {
     let (root, name) = (key(200), "test".parse().unwrap());
     let terms = TokenTerms { expires: UnixTime(100), uses, role: MemberRole::Member, rights };
@@ -91,7 +92,8 @@ pub(crate) fn new_token(number: u8, uses: u32, rights: ServerRights) -> JoinToke
 }
 
 impl TestCluster {
-    /// Creates a mesh of `count` nodes, all in service on version 1, with a rollout of version 2 under way.
+    /// Creates a mesh of `count` nodes, all in service on version 1, with a rollout of version 2
+    /// under way.
     pub(crate) fn new(count: u8, cap: &str) -> Self {
         let (root, publisher) = test_signer();
         let group: GroupName = "web".parse().unwrap();
@@ -246,7 +248,7 @@ impl TestCluster {
         self.rollout = RolloutId(applied.index);
     }
 
-    /// Returns a person's request to go back to `release`.
+    /// Returns a request to roll back to `release`.
     pub(crate) fn rollback(&self, release: ReleaseId) -> NewRollout {
         let (group, person) = (self.group.clone(), String::new());
         let expected = self.cluster.groups()[&group].generation;
@@ -261,6 +263,8 @@ impl TestCluster {
         }
     }
 
+    /// Applies a command from the node `number`, signed by an operator of all groups if it needs
+    /// one.
     pub(crate) fn submit(&mut self, number: u8, command: ClusterCommand) -> AppliedEntry {
         self.submit_numbered(number, 0, command)
     }
@@ -293,7 +297,8 @@ impl TestCluster {
         applied.outcome.unwrap_or_else(|refusal| panic!("{refusal}"))
     }
 
-    /// Reports that node `number` runs the new release. Others may follow now, as many as the cap allows.
+    /// Reports that node `number` runs the new release. Others may follow now, as many as the cap
+    /// allows.
     fn prove_release(&mut self, number: u8) {
         let found_on_target = [node(number)].into();
         self.submit_ok(1, ClusterCommand::Decide(Decision { found_on_target, ..self.decision() }));

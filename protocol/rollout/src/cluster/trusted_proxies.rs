@@ -1,4 +1,5 @@
-//! Trusted proxies: the balancers whose `X-Forwarded` headers a service may believe, and the restart that tells it of a new one.
+//! Trusted proxies: the balancers whose `X-Forwarded` headers a service may trust. The service gets
+//! their addresses in an environment variable, so a new balancer requires a restart.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +9,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_mesh::membership::NodeAddress;
 
-/// Variable that has the addresses, separated by commas.
+/// Environment variable with the comma-separated addresses.
 pub const TRUSTED_PROXIES_VAR: &str = "FORWARDED_ALLOW_IPS";
 
 /// Verdict on the restart of a group whose service does not trust each balancer.
@@ -24,7 +25,8 @@ pub enum ProxyRestart {
     CausesDowntime,
 }
 
-/// Returns the names of the changed settings of a member, as the log stores them. The variable comes first, where shortening spares it.
+/// Joins the names of a member's changed settings, as the log stores them. [`TRUSTED_PROXIES_VAR`]
+/// comes first, so that truncation keeps it.
 pub fn join_changed_settings(misses_proxy: bool, others: Option<String>) -> Option<String> {
     let names = Vec::from_iter(
         misses_proxy.then(|| TRUSTED_PROXIES_VAR.to_owned()).into_iter().chain(others),
@@ -42,13 +44,15 @@ impl Group {
             .flat_map(|names| names.split(", "))
     }
 
-    /// Returns the members that take part in rollouts, and whose service does not trust each balancer.
+    /// Returns the members that take part in rollouts, and whose service does not trust every
+    /// balancer yet.
     pub fn members_missing_proxies(&self) -> impl Iterator<Item = NodeId> {
         self.present()
             .filter(|node| self.changed_settings(*node).any(|name| name == TRUSTED_PROXIES_VAR))
     }
 
-    /// Judges the restart after which each service trusts each balancer; `None` if none is needed.
+    /// Classifies the restart that would make every service trust every balancer. Returns `None` if
+    /// no restart is needed.
     pub fn proxy_restart(&self) -> Option<ProxyRestart> {
         self.members_missing_proxies().next()?;
         let mut changed = self.members.keys().flat_map(|node| self.changed_settings(*node));
@@ -66,8 +70,10 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns the hosts of each balancer whose headers the service on `node` may believe: those that an order has named, and those whose
-    /// root has connected them by the right of their token. One that is off stays, because it comes back without a restart of the service.
+    /// Returns the hosts of each balancer that the service on `node` may trust. These are the
+    /// balancers in the group's definition, and those that registered as watchers with the rights
+    /// of their join token. A balancer that is off stays trusted, because it comes back without a
+    /// restart of the service.
     pub fn trusted_proxies(&self, name: &GroupName, node: NodeId) -> Vec<Vec<String>> {
         let Some(group) = self.groups.get(name) else { return Vec::new() };
         let named = group.settings.definition.iter().flat_map(|definition| &definition.balancers);

@@ -1,4 +1,7 @@
-//! Zones of a group (rule Zones of `docs/safety.md`). A cloud's balancer may send a zone's users only to the servers there.
+//! Keeping a server of each zone in service (rule Zones of `docs/safety.md`).
+//!
+//! A zone is a failure domain. A cloud balancer may send a zone's traffic only to the servers in
+//! that zone, so emptying one can cause an outage.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +34,8 @@ impl ClusterState {
         self.members.get(&node)?.zone.as_ref()
     }
 
-    /// Returns the zone that would have no server of `group` in service if `node` went. `disrupted` is D, and `unavailable` is U.
+    /// Returns the zone that would have no server of `group` in service if `node` went down.
+    /// `disrupted` is D, and `unavailable` is U (see [`cap`](super::cap)).
     pub fn emptied_zone(
         &self,
         (group, is_for_rollout): (&Group, bool),
@@ -50,26 +54,27 @@ impl ClusterState {
             && group.members.get(&node).is_some_and(|it| it.ports.side_by_side.is_some());
         let has_limit_override =
             goes_back && group.active().is_some_and(|it| it.limits.max_unavailable.is_some());
-        // With a single zone, the cap says all.
+        // With a single zone, the cap alone is enough.
         if same_zone.is_empty() || others.is_empty() || keeps_serving || has_limit_override {
             return None;
         }
         let is_last = same_zone
             .iter()
             .all(|server| disrupted.contains(server) || unavailable.contains(server));
-        // Dead servers hold up neither the way back nor the update of a server that is down itself.
+        // Dead servers hold up neither a rollback nor the update of a server that is down itself.
         let must_wait = !(goes_back || unavailable.contains(&node))
             || same_zone.iter().any(|it| disrupted.contains(it));
         (is_last && must_wait).then_some(zone)
     }
 
-    /// Says that `node` has to stay.
+    /// Returns the message that explains why `node` must stay in service.
     pub fn last_in_zone_message(&self, node: NodeId, group: &GroupName, zone: &ZoneName) -> String {
         format!("{} is the last server of {group} that serves in zone {zone}", self.node_name(node))
     }
 
-    /// Returns the members of `behind` whose turn it is: all, or those of the zone that the rollout has begun. `holders` have a permit, and
-    /// `first` would go next.
+    /// Returns the members of `behind` that may be updated next: all of them, or with
+    /// [`ZonePolicy::OneByOne`] those in the zone that the rollout has begun. `holders` have a
+    /// permit, and `first` would go next.
     pub fn next_in_zone_order(
         &self,
         group: &Group,
@@ -102,7 +107,8 @@ mod tests {
     use baton_base::id::Incarnation;
     use baton_base::level::Level;
 
-    /// Returns a rollout on seven servers, of which three may be down. The first two are in zone a, and the others in b.
+    /// Returns a rollout on seven servers, of which three may be down. The first two are in zone a,
+    /// and the others in b.
     fn in_zones(zones: Option<ZonePolicy>) -> TestCluster {
         let mut mesh = TestCluster::new(7, "3");
         mesh.submit_ok(

@@ -1,4 +1,8 @@
-//! Alarms: trouble that the users of a service have, in a rollout or long after it.
+//! Raises and clears alarms: problems that affect the users of a service, during a rollout or long
+//! after it.
+//!
+//! An alarm reports a shared failure, a crash loop, a rise of errors after a change, or a high
+//! error rate.
 
 use std::collections::BTreeMap;
 
@@ -21,16 +25,19 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_base::time::{Instant, UnixTime};
 
-/// Share of the requests that must hang for an alarm, whatever it was before. Clients give many up on a service with long polling.
+/// Share of hanging requests that raises an alarm regardless of the earlier share. It is high
+/// because clients abandon many requests to a service with long polling.
 const HANGING_SHARE: f64 = 0.75;
-/// Measure of a service that is well whatever it was before. Twice this share is many errors: 20 %.
+/// Fixed baseline of 10 % failures. Twice this share, 20 %, raises `AlarmKind::ManyErrors`
+/// regardless of the earlier share.
 const TOLERABLE_BASELINE: RequestCount = RequestCount::new(900_000, 100_000);
-/// Number of the latest seconds with requests that are judged. An alarm ends that long after its cause at most.
+/// How many of the latest seconds with requests are judged. An alarm ends at most this long after
+/// its cause.
 const JUDGED_PERIODS: usize = 60;
-/// Maximum bytes of a service's own words in a finding.
+/// Maximum bytes of a service's output that an alarm quotes.
 const QUOTE_BYTES_MAX: usize = 200;
 
-/// Inputs of one look at a group's service.
+/// Inputs of one check of a group's service.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AlarmCheck<'a> {
     pub(super) now: Instant,
@@ -42,7 +49,7 @@ pub(super) struct AlarmCheck<'a> {
 }
 
 impl AlarmCheck<'_> {
-    /// Returns the health of the service, if the log has another.
+    /// Returns the health of the service if it differs from the health in the log.
     pub(super) fn health_update(self) -> Option<HealthRecord> {
         let (health, mut crashes, mut running) =
             (&self.group.health, BTreeMap::new(), BTreeMap::new());
@@ -63,7 +70,7 @@ impl AlarmCheck<'_> {
                 crashes.insert(node, (report.incarnation, new.clone()));
             }
         }
-        // In a shared failure, the errors are no news.
+        // A shared failure explains the errors, so they raise no alarm of their own.
         let request_alarm = self.shared_failure().or_else(|| {
             let (kind, message) = self.error_alarm(&running).or_else(|| self.symptom_alarm())?;
             let routes = &self.reports.requests(self.name)?.routes;
@@ -89,7 +96,7 @@ impl AlarmCheck<'_> {
     fn crash_loop(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<(AlarmKind, String)> {
         let releases = running.values().copied().collect_set();
         let found = releases.into_iter().find_map(|release| {
-            // A person who restarts the service has usually removed the cause.
+            // An admin who restarts the service has usually removed the cause.
             let started = self.group.rollouts.iter().rfind(|it| it.release == release);
             self.group.crash_loop(
                 release,
@@ -144,7 +151,8 @@ impl AlarmCheck<'_> {
         ))
     }
 
-    /// Finds that most requests go wrong in a way that they did not before the last change, or that most hang.
+    /// Returns an alarm if most requests show a symptom that was rare before the last change, or if
+    /// most requests hang.
     fn symptom_alarm(self) -> Option<(AlarmKind, String)> {
         let history =
             self.reports.requests(self.name).filter(|_| !self.group.policy.error_guard_off)?;
@@ -191,7 +199,8 @@ impl AlarmCheck<'_> {
         })
     }
 
-    /// Finds a route that has worked, and now only fails. That is a rise if it has begun with the last change, or soon after it.
+    /// Returns an alarm for a route that used to work and fails every request. It counts as a rise
+    /// of errors if the failures began with the last change or soon after it.
     fn broken_route(self) -> Option<(AlarmKind, String)> {
         let history = self.reports.requests(self.name).filter(|_| {
             !self.group.policy.error_guard_off && !mutant::active(Mutant::AlarmLeftOut)
@@ -222,7 +231,7 @@ impl AlarmCheck<'_> {
         Some((kind, broken.describe(&self.cluster.version_of(comparison.release), None)))
     }
 
-    /// Returns words for what a rollout has brought.
+    /// Names the version or the settings that a rollout has deployed.
     fn describe_change(self, rollout: &Rollout) -> String {
         let version = self.cluster.version_of(rollout.release);
         match &rollout.settings {
@@ -232,7 +241,8 @@ impl AlarmCheck<'_> {
         }
     }
 
-    /// Returns the last change of the release or the settings, and the requests before it, if a rise would be put down to it.
+    /// Returns the last change of the release or the settings, and the requests before it, if that
+    /// change would be blamed for a rise of errors.
     fn suspect_rollout(&self) -> Option<(&Rollout, RequestCount)> {
         let rollout = self.group.last_change()?;
         let is_recent = self.wall.0.abs_diff(rollout.ended_at?.0) < BLAME_WINDOW_SECS
@@ -244,7 +254,8 @@ impl AlarmCheck<'_> {
         Some((rollout, errors.before + errors.previous))
     }
 
-    /// Judges the latest of these seconds. Less certainty keeps an alarm on than raises it, so that it does not come and go.
+    /// Judges the latest of `seconds`. Keeping an alarm on takes less certainty than raising it, so
+    /// that the alarm does not flap.
     fn judge(
         self,
         kind: AlarmKind,
@@ -264,7 +275,8 @@ impl AlarmCheck<'_> {
     }
 }
 
-/// Returns whether the `worst` of several servers has nine in ten of the failures, so that the release is not their cause.
+/// Returns whether the `worst` of several servers has nine in ten of the failures, so that the
+/// release is not their cause.
 fn is_caused_by_one_server(
     history: &RequestHistory,
     from: u64,

@@ -1,4 +1,6 @@
-//! Readings of gates, from the servers that may judge a group.
+//! Collects gate results from the servers that are allowed to measure a gate for a group.
+//!
+//! A gate is a check that must pass before a rollout advances to its next stage.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +12,11 @@ use baton_base::id::{GateName, GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
 
 impl HealthReports {
-    /// Returns the latest readings of a gate for a group, each with the name of the server that measures it.
+    /// Returns the latest readings of a gate for a group, each with the name of the server that
+    /// measures it.
     ///
-    /// Only servers that may read the balancers of the group are believed: whoever can say that a server is in service can
-    /// also say that a release is good.
+    /// Only servers that may read the group's balancers are trusted. A server that can vouch for
+    /// another server being in service can also vouch for a release.
     pub fn gate_readings<'a>(
         &'a self,
         now: Instant,

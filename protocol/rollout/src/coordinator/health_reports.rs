@@ -1,4 +1,8 @@
-//! Evidence of the leader about the services, and its age.
+//! The members' latest health reports, as the leader stores them.
+//!
+//! The leader requests reports in numbered rounds. A report is fresh, and counts for a decision,
+//! only if its round is recent and it comes from the incarnation (one run of a daemon) that the log
+//! names. Sibling modules add further queries to [`HealthReports`].
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,25 +24,29 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_base::time::Instant;
 
-/// Number of rounds whose time is remembered: more than there can be while evidence is fresh.
+/// Number of rounds whose start time is remembered. It exceeds the number of rounds during which a
+/// report stays fresh.
 const ROUNDS_MAX: usize = 64;
 
 /// How long a node counts as duplicated after its older incarnation was last heard.
 const DUPLICATE_TTL: Duration = Duration::from_secs(60);
 
-/// Reports, aged from the moment at which the leader asked the question that they answer. A report that was delayed is
-/// old when it arrives.
+/// The latest report of each member, and the state that the leader derives from the reports.
+///
+/// A report's age counts from the leader's request, so a delayed report is already old when it
+/// arrives.
 #[derive(Debug)]
 pub struct HealthReports {
-    /// Last round in which the members were asked.
     round: Round,
     round_starts: VecDeque<(Round, Instant)>,
     latest: BTreeMap<NodeId, (Instant, HealthReport)>,
-    /// Incarnation of each member in the log, and since when it is known here.
+    /// Incarnation of each member in the log, with the time at which this leader learned of it.
     incarnations: BTreeMap<NodeId, (Incarnation, Instant)>,
-    /// Members whose older incarnation was heard beside the current one, and when last.
+    /// Members whose older incarnation has reported beside the current one, with the time of its
+    /// last report.
     duplicates: BTreeMap<NodeId, Instant>,
-    /// Time of the last reading that each watcher has had of each of its balancers, or of its first attempt.
+    /// When each watcher last read each of its balancers. Before the first success, this is the
+    /// time of the first attempt.
     read_at: BTreeMap<NodeId, BTreeMap<GroupName, Instant>>,
     pub(super) requests: BTreeMap<GroupName, RequestHistory>,
     pub(super) outages: BTreeMap<GroupName, Outage>,
@@ -47,7 +55,6 @@ pub struct HealthReports {
 }
 
 impl HealthReports {
-    /// Creates empty evidence for the leader's term `term`.
     pub fn new(term: Term) -> Self {
         Self {
             round: Round { term, number: 0 },
@@ -63,17 +70,14 @@ impl HealthReports {
         }
     }
 
-    /// Returns the last round in which the members were asked.
     pub fn round(&self) -> Round {
         self.round
     }
 
-    /// Returns the leader's term.
     pub fn term(&self) -> Term {
         self.round.term
     }
 
-    /// Starts the next round of questions, asked at `now`.
     pub fn start_round(&mut self, now: Instant) -> Round {
         self.round = self.round.next();
         self.round_starts.push_back((self.round, now));
@@ -83,10 +87,11 @@ impl HealthReports {
         self.round
     }
 
-    /// Stores a member's report, and returns whether it tells anything new. A report that answers no known round is
-    /// ignored, because its age is unknown.
+    /// Stores a member's report, and returns whether it contains anything new. A report for an
+    /// unknown round is ignored, because its age is unknown.
     pub fn record(&mut self, now: Instant, node: NodeId, report: HealthReport) -> bool {
-        // The round includes the term: this node may have led before, and counted its rounds from 1 then too.
+        // The round includes the term: this node may have led before, and counted its rounds from 1
+        // then too.
         let asked = self.round_starts.iter().find(|(round, _)| *round == report.round);
         let Some((_, asked_at)) = asked else {
             return false;
@@ -95,11 +100,12 @@ impl HealthReports {
             report.incarnation < *present && *asked_at > *since
         };
         if self.incarnations.get(&node).is_some_and(older) {
-            // An old incarnation was asked after the log had a newer one, and still answers: both run. This report must
-            // not replace that of the other one, which may be out of service.
+            // An old incarnation responds to a request that was sent after the log had a newer one,
+            // so both are running. Its report must not replace the report of the newer incarnation,
+            // which may be out of service.
             self.duplicates.insert(node, now).is_none()
         } else {
-            // The old report counted as missing after a long silence, so any report changes the evidence.
+            // After a long silence the old report counted as missing, so any report is a change.
             let has_changed = self.latest.get(&node).is_none_or(|(at, last)| {
                 asked_at.since(*at) > HEALTH_REPORT_AGE_MAX || !last.is_equivalent(&report)
             });
@@ -118,7 +124,7 @@ impl HealthReports {
         }
     }
 
-    /// Follows changes of the members and their incarnations.
+    /// Forgets removed members, and records new incarnations.
     pub fn sync_members(&mut self, now: Instant, cluster: &ClusterState) {
         self.latest.retain(|node, _| cluster.members().contains_key(node));
         self.incarnations.retain(|node, _| cluster.members().contains_key(node));
@@ -133,13 +139,13 @@ impl HealthReports {
         }
     }
 
-    /// Whether two incarnations of `node` answer at the same time. Its disk was cloned or restored, and neither may
-    /// move anything.
+    /// Whether two incarnations of `node` report at the same time. Its disk was cloned or restored,
+    /// and neither copy may change its services.
     pub fn is_duplicated(&self, now: Instant, node: NodeId) -> bool {
         self.duplicates.get(&node).is_some_and(|heard| now.since(*heard) <= DUPLICATE_TTL)
     }
 
-    /// Whether the members have had time to answer this leader.
+    /// Whether the members have had enough time to report to this leader.
     pub fn has_waited_for_reports(&self, now: Instant) -> bool {
         self.round_starts
             .front()
@@ -154,7 +160,8 @@ impl HealthReports {
         self.latest.iter().filter(has).map(|(node, _)| *node)
     }
 
-    /// Returns the members without a fresh report. A silence counts from the last answer, or from the election of this leader.
+    /// Returns the members without a fresh report. The silence counts from the last report, or from
+    /// the election of this leader.
     pub fn unreachable_members(&self, now: Instant, cluster: &ClusterState) -> Vec<MemberOutage> {
         let reports = self.fresh_reports(now, cluster, cluster.members().keys().copied());
         let silence = |(node, _)| {
@@ -166,7 +173,8 @@ impl HealthReports {
         reports.filter(|(_, report)| report.is_none()).map(silence).collect()
     }
 
-    /// Returns the time since which `node` has had no reading of its balancer for a group. It begins with this leader at the earliest.
+    /// Returns when `node` last read its balancer for a group. The result is never earlier than the
+    /// election of this leader.
     pub(super) fn last_read(&self, node: NodeId, group: &GroupName) -> Option<Instant> {
         let read = self.read_at.get(&node).and_then(|it| it.get(group));
         read.or_else(|| self.incarnations.get(&node).map(|(_, since)| since)).copied()
@@ -187,8 +195,8 @@ impl HealthReports {
         report_if_fresh(now, cluster.members().get(&node)?, self.latest.get(&node)?)
     }
 
-    /// Returns the fresh reports of `nodes`, which must be in ascending order. For a whole large mesh, this takes a
-    /// tenth of the time of single lookups.
+    /// Returns the fresh reports of `nodes`, which must be in ascending order. For a whole large
+    /// mesh, this takes a tenth of the time of single lookups.
     pub(super) fn fresh_reports<'a>(
         &'a self,
         now: Instant,
@@ -232,7 +240,8 @@ impl HealthReports {
         })
     }
 
-    /// Whether `node` goes to `release` by a switch of files, by its own fresh report.
+    /// Whether the fresh report of `node` says that it can change to `release` just by switching
+    /// files.
     pub fn switches_to(
         &self,
         now: Instant,
@@ -245,7 +254,8 @@ impl HealthReports {
             .is_some_and(|it| it.files.switches_to == Some(release))
     }
 
-    /// Whether `node` is proven available: by its own report, and by the balancers if any node reads them.
+    /// Whether `node` is proven available: by its own report, and by the balancers if any node
+    /// reads them.
     pub fn is_available(
         &self,
         now: Instant,
@@ -258,7 +268,7 @@ impl HealthReports {
             && self.receives_traffic(now, cluster, group, node)
     }
 
-    /// Returns U: the members of `group` that are not proven available.
+    /// Returns the members of `group` that are not proven available. The cap rule calls this set U.
     pub fn unavailable(
         &self,
         now: Instant,
@@ -270,7 +280,8 @@ impl HealthReports {
             return BTreeSet::new();
         }
         let proven = |node: NodeId, report: Option<&HealthReport>| match report {
-            // Silence is not consent: a server that does not answer looks like one that has failed.
+            // A server that does not respond must count as unavailable, because it cannot be told
+            // from one that has failed.
             None => mutant::active(Mutant::SilenceIsConsent),
             Some(report) => {
                 report.services.get(name).is_some_and(|service| service.condition.is_available())
@@ -296,7 +307,8 @@ impl HealthReports {
         maintenance.unwrap_or_else(|| self.describe_service(now, cluster, group, node))
     }
 
-    /// Like [`Self::describe_unavailability`], but names the balancer if that does not send to a service that is ready.
+    /// Like [`Self::describe_unavailability`], but names the balancer if that does not send to a
+    /// service that is ready.
     pub fn unavailability_reason(
         &self,
         now: Instant,
@@ -310,7 +322,7 @@ impl HealthReports {
         text::shorten(&reason, REASON_BYTES_MAX)
     }
 
-    /// Says why a service that is ready is not seen to get users.
+    /// Describes why no balancer is seen to send traffic to a service that is ready.
     pub(super) fn balancer_problem(
         &self,
         now: Instant,
@@ -330,7 +342,8 @@ impl HealthReports {
         problem.flatten()
     }
 
-    /// Describes why the service of `node` in `group` is not available, regardless of any maintenance.
+    /// Describes why the service of `node` in `group` is not available, regardless of any
+    /// maintenance.
     pub fn describe_service(
         &self,
         now: Instant,
@@ -352,8 +365,9 @@ fn report_if_fresh<'a>(
     member: &Member,
     (asked_at, report): &'a (Instant, HealthReport),
 ) -> Option<&'a HealthReport> {
-    // The age counts from the question. A report may have waited in a queue for longer than it was on its way. One of
-    // another incarnation says nothing about the service, which may have stopped with the old daemon.
+    // The age counts from the request, because a report may wait in a queue for longer than it
+    // travels. A report from another incarnation says nothing about the service, which may have
+    // stopped with the old daemon.
     let young =
         now.since(*asked_at) <= HEALTH_REPORT_AGE_MAX || mutant::active(Mutant::OldEvidence);
     (young && report.incarnation == member.incarnation).then_some(report)

@@ -1,6 +1,8 @@
-//! Scheduler: which run of a job is due, and on which server (rule Jobs of `docs/safety.md`).
+//! Job scheduler: decides which run of a job is due, and on which server (rule Jobs of
+//! `docs/safety.md`).
 //!
-//! The scheduler looks once a second, and proposes what the log still lacks. The log refuses a decision that it has already.
+//! The scheduler polls once a second, and proposes the decisions that are missing from the log. The
+//! log rejects duplicates.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -19,31 +21,32 @@ use baton_base::limits::JOB_STOP_TIMEOUT;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::{Instant, UnixTime};
 
-/// Time in which a server must begin its run. Then the next server gets it.
+/// How long a server has to begin its run before the run is assigned to the next server.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time that a server may need from the log's answer to the start of the job's process.
+/// How long a server may need from the log's confirmation to the start of the job's process.
 const PROCESS_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Seconds for which a run waits for the report that the previous one has ended.
 const PREVIOUS_RUN_TIMEOUT: u64 = 2;
 
-/// Number of missed runs that are counted at once. A clock that jumps by years must not keep the leader busy.
+/// Number of missed runs that are counted at once. A clock that jumps by years must not keep the
+/// leader busy.
 const MISSED_RUNS_MAX: usize = 1_000;
 
-/// Cause of missed runs that this leader has not seen at their time.
+/// Reason for missed runs that this leader did not observe when they were due.
 const UNOBSERVED_REASON: &str = "the mesh had no quorum at that time, or its clocks differ";
 
-/// Knowledge of the leader about jobs besides the log.
+/// The leader's state about jobs that is not in the log.
 #[derive(Debug, Default)]
 pub(super) struct JobScheduler {
-    /// Open runs, and since when each has been as it is.
+    /// Open runs, each with the time of its last change.
     open_runs: BTreeMap<RunId, (OpenRun, Instant)>,
     /// Runs that are due and cannot be assigned, with the cause.
     blocked: BTreeMap<RunId, String>,
 }
 
-/// Inputs of one look at a group.
+/// Inputs of one poll of a group's jobs.
 #[derive(Clone, Copy)]
 struct GroupPoll<'a> {
     now: Instant,
@@ -78,7 +81,8 @@ impl JobScheduler {
             for job in group.timetable.jobs.values() {
                 let open = job.run.and_then(|run| self.decide_open_run(poll, job, run));
                 let due = group.timetable.next_due(job).filter(|due| *due <= wall);
-                // A new schedule counts from its entry on. A run that is due before then would vanish without a word.
+                // A new schedule applies from its log entry on. A run that is due before that entry
+                // would be dropped silently.
                 let is_kept = group.timetable.is_unchanged(job, desired);
                 may_plan &= is_kept || due.is_none();
                 let next = due.and_then(|due| {
@@ -96,7 +100,8 @@ impl JobScheduler {
         commands
     }
 
-    /// Moves a run that its server does not begin, and ends one whose server will not report.
+    /// Reassigns a run that its server does not begin, and gives up a run whose server will not
+    /// report.
     fn decide_open_run(
         &self,
         poll: GroupPoll<'_>,
@@ -114,7 +119,7 @@ impl JobScheduler {
         } else if poll.cluster.removed().contains_key(&run.node) {
             RunDecision::GiveUp(format!("{} was removed from the mesh", server()))
         } else {
-            // A silent server may still run the job, until its own timer kills it.
+            // An unreachable server may still run the job, until its own timer kills it.
             let longest = [ECHO_TIMEOUT, PROCESS_START_TIMEOUT, JOB_STOP_TIMEOUT];
             let longest = longest.into_iter().fold(run.timeout, Duration::saturating_add);
             let is_over = waited > longest || mutant::active(Mutant::JobBesideItself);
@@ -124,7 +129,8 @@ impl JobScheduler {
         Some(JobCommand::Decide(id, decision))
     }
 
-    /// Decides about the first run that is due, unless it should wait. `blocked` is why it has waited at the last look.
+    /// Decides about the first run that is due; `None` if the run should wait. `blocked` is the
+    /// reason why it waited at the last poll.
     fn decide_due_run(
         &mut self,
         poll: GroupPoll<'_>,
@@ -194,8 +200,8 @@ impl GroupPoll<'_> {
         RunDecision::Miss(MissedRuns { until, count, reason: UNOBSERVED_REASON.to_owned() })
     }
 
-    /// Returns the best server for a run, other than `tried`. While nothing changes it is always the same one, so that the output
-    /// of a job is in one journal.
+    /// Returns the best server for a run, other than `tried`. The choice is stable while nothing
+    /// changes, so that a job's output stays in one journal.
     fn choose_server(self, release: ReleaseId, tried: Option<NodeId>) -> Option<NodeId> {
         let Self { now, cluster, reports: evidence, name, .. } = self;
         let rank = |node: NodeId| {
@@ -205,7 +211,8 @@ impl GroupPoll<'_> {
                 && !matches!(condition, ServiceCondition::SwitchedOff { .. })
                 && cluster.maintenance_of(node).is_none()
                 && !evidence.is_duplicated(now, node);
-            // After a failed try, the turn goes round, or two servers that never begin would pass the run back and forth.
+            // After a failed attempt, the servers are tried round-robin. Otherwise two servers that
+            // never begin would pass the run back and forth.
             let was_tried = tried.is_some_and(|tried| node < tried);
             can_run.then_some((was_tried, !condition.is_available(), node))
         };

@@ -1,6 +1,7 @@
-//! Permits for maintenance: which request may go next, and why the others wait.
+//! Grants permits for maintenance: decides which request is next, and explains why the others wait.
 //!
-//! A server in maintenance is out of service in all its groups, and as a voter. So it must fit all these caps at once.
+//! A server in maintenance is out of service in all its groups, and as a voter. So its permit must
+//! fit the cap of each group and the limit for absent voters at once.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +22,8 @@ use baton_base::time::Instant;
 use super::Output;
 
 impl Coordinator {
-    /// Proposes a permit for the oldest request that fits the caps, and returns whether there is one. The next request
-    /// is judged when this permit is in the log.
+    /// Proposes a permit for the oldest request that fits the caps, and returns whether there is
+    /// one. The next request is judged when this permit is in the log.
     pub(super) fn grant_maintenance(&mut self, now: Instant, cluster: &ClusterState) -> bool {
         if self.maintenance_proposed_at.is_some() {
             return false;
@@ -39,10 +40,10 @@ impl Coordinator {
     }
 }
 
-/// Returns the permit for a request.
+/// Returns the grant for a maintenance request.
 ///
 /// # Errors
-/// The server may not go now. The text says why.
+/// The server may not go out of service yet. The message says why.
 pub fn judge(
     now: Instant,
     cluster: &ClusterState,
@@ -50,7 +51,8 @@ pub fn judge(
     node: NodeId,
     request: &Maintenance,
 ) -> Result<MaintenanceGrant, String> {
-    // The API also calls this for a holder that waits to begin, so its own permit is no obstacle.
+    // The API also calls this for a holder that waits to begin, so the holder's own maintenance
+    // permit must not block it.
     if let Some(permit) = cluster.permit_of(node).filter(|permit| permit.maintenance().is_none()) {
         return Err(format!(
             "{} holds permit {} for a rollout",
@@ -124,7 +126,6 @@ pub fn judge(
     Ok(grant)
 }
 
-/// Returns the voters that do not answer the leader.
 pub(super) fn unreachable_voters(
     now: Instant,
     cluster: &ClusterState,
@@ -134,7 +135,8 @@ pub(super) fn unreachable_voters(
     voters.filter(|node| reports.fresh_report(now, cluster, *node).is_none()).collect_set()
 }
 
-/// Describes the servers that use up a cap. Of several whose maintenance goes well, only the number matters.
+/// Describes the servers that use up a cap. Several servers whose maintenance has not failed are
+/// counted instead of named.
 fn describe_absences(
     now: Instant,
     cluster: &ClusterState,

@@ -1,11 +1,19 @@
-//! Decisions of the leader: which permits, promotions and rollbacks to propose next.
+//! The coordinator: the leader's state machine that decides which permits, promotions and rollbacks
+//! to propose next.
 //!
-//! The coordinator runs on the leader alone. It asks every member for evidence, judges each group's rollout by it
-//! ([`judge`]), grants permits for [`maintenance`], schedules `jobs`, looks after the `services`, and manages the voters ([`voters`]). Every decision is proposed to the log, where `fleet` checks it
-//! again. A new leader has no evidence, and grants nothing.
+//! The coordinator runs only on the leader. It requests a health report from every member in
+//! numbered rounds, and uses the reports to:
+//! - judge the rollout of each group ([`judge`])
+//! - grant permits for [`maintenance`]
+//! - schedule `jobs` and monitor the `services`
+//! - manage the voters ([`voters`])
 //!
-//! [`Coordinator::handle`] takes the current fleet as an argument. Otherwise the interface is that of a
-//! [`Machine`](baton_base::machine::Machine).
+//! A permit lets one server, its holder, go out of service. Every decision is proposed to the log,
+//! where `fleet` checks it again. A new leader has no reports, so it grants nothing until they
+//! arrive.
+//!
+//! [`Coordinator::handle`] takes the current cluster state as an argument. Otherwise the interface
+//! is that of a [`Machine`](baton_base::machine::Machine).
 
 mod alarms;
 pub mod gates;
@@ -50,46 +58,48 @@ use judge::{RolloutEvaluation, RolloutProgress};
 use undrained::UndrainedConnections;
 use voters::{VoterManager, VoterStep};
 
-/// Pause between two questions to all members while a decision depends on the answers.
+/// Interval between two rounds of report requests while a decision depends on the reports.
 const POLL_INTERVAL: Duration = Duration::from_millis(1000);
 
-/// Pause between two questions while no decision is pending. An idle leader of 20 nodes then used 0.83 % of a core
-/// instead of 0.97 %. The last answers are still fresh when a rollout begins ([`HEALTH_REPORT_AGE_MAX`]).
+/// Interval between two rounds while no decision is pending. It lowers the load of an idle leader
+/// of 20 nodes from 0.97 % of a core to 0.83 %. The last reports are still fresh when a rollout
+/// starts ([`HEALTH_REPORT_AGE_MAX`]).
 ///
 /// [`HEALTH_REPORT_AGE_MAX`]: baton_base::limits::EVIDENCE_AGE_MAX
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(2000);
 
-/// Pause before a further question when a holder has taken a step, and the same for each member, if that is longer. A holder believes
-/// only readings of the balancers from a later round than its step, so it would otherwise wait for the next regular one.
+/// Delay of the extra round after a holder has taken a step. In a large mesh, the delay per member
+/// applies instead.
+///
+/// A holder trusts a balancer's state only if it comes from a round after its step. Without the
+/// extra round, the holder would wait for the next regular one.
 const EARLY_POLL_DELAY: Duration = Duration::from_millis(100);
 const EARLY_POLL_DELAY_PER_MEMBER: Duration = Duration::from_millis(5);
 
 /// How long a decision may take to reach the log before it is considered lost.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Pause between two judgments without new evidence, which are needed because evidence expires. The next input after
-/// the pause triggers one.
+/// Interval between two judgments when no report changes. They are needed because reports expire.
+/// The first input after the interval triggers the judgment.
 const JUDGE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Pause between two judgments for each member, as a judgment examines all of them.
+/// Minimum delay between two judgments, per member, because a judgment examines every member.
 const JUDGE_DELAY_PER_MEMBER: Duration = Duration::from_micros(10);
 
-/// Pause between two checks of the voters.
 const VOTER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Inputs of a coordinator.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// The time of `poll_timeout` has come.
     Timeout,
-    /// The fleet has changed.
+    /// The cluster state has changed.
     Changed {
         /// Whether the members changed.
         roster: bool,
     },
     /// Report of a member, identified by its connection.
     Report(NodeId, HealthReport),
-    /// A proposal of this coordinator was applied or refused, so the next decisions may follow.
+    /// A proposal of this coordinator was applied or rejected, so the next decisions may follow.
     Decided,
     /// Time of the wall clock, once a second.
     WallClock(UnixTime),
@@ -97,7 +107,6 @@ pub enum Input {
     Voters(BTreeMap<VoterId, ReplicationProgress>),
 }
 
-/// Outputs of a coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Request for a report from every member, including this node.
@@ -108,9 +117,10 @@ pub enum Output {
     Voters(VoterStep),
     /// Traffic update for the holder of a permit, or for a node with two instances.
     SendTraffic(NodeId, Option<PermitId>, GroupName, TrafficUpdate),
-    /// Word for a node whose service fails its probe: whether the failure is shared.
+    /// Tells a node whose service fails its probe whether it stays in the balancers, as it does
+    /// when most servers share the failure.
     SharedFailure(NodeId, GroupName, bool),
-    /// Word for a node about the visits of a group.
+    /// Message to a node about the visits of a group.
     Visit(NodeId, GroupName, VisitMessage),
 }
 
@@ -120,32 +130,35 @@ pub struct Coordinator {
     reports: HealthReports,
     undrained: UndrainedConnections,
     progress: BTreeMap<GroupName, RolloutProgress>,
+    /// Time of each group's rollout decision that was proposed and is not in the log yet.
     in_flight: BTreeMap<GroupName, Instant>,
     /// Time at which a permit for maintenance was proposed that is not in the log yet.
     maintenance_proposed_at: Option<Instant>,
-    /// Whether maintenance gets the next free place before the rollouts do. They take turns.
+    /// Whether maintenance comes before the rollouts when the cap next has room. The two alternate.
     is_maintenance_next: bool,
-    /// Last traffic update for each node that gets them, and each of its groups.
+    /// Last traffic update that was sent, by node and group.
     sent_traffic: BTreeMap<(NodeId, GroupName), (Option<PermitId>, TrafficUpdate)>,
-    /// Last word on a shared failure for each failing service, and its round.
+    /// Last `Output::SharedFailure` that was sent for each failing service, and its round.
     sent_shared_failures: BTreeMap<(NodeId, GroupName), (bool, Round)>,
-    /// Groups with a new server that waits for their files, and since when no other one serves.
+    /// Groups in which a new server waits for the group's files, with the time since which no other
+    /// server serves.
     unserved_since: BTreeMap<GroupName, Instant>,
     next_service_check_at: Instant,
-    /// Members that have left, and since when that is known here.
+    /// Members that have left, with the time at which this leader learned of it.
     left_since: BTreeMap<NodeId, Instant>,
     voters: VoterManager,
     jobs: JobScheduler,
     last_poll_at: Option<Instant>,
     next_poll_at: Instant,
-    /// Whether a holder behind a balancer has taken a step since the last question.
+    /// Whether a holder behind a balancer has taken a step since the last round.
     needs_early_poll: bool,
     next_voter_check_at: Instant,
     rollout_wake_at: Option<Instant>,
-    /// Whether new evidence came since the last judgment.
+    /// Whether the reports or the cluster state have changed since the last judgment.
     has_changes: bool,
-    /// Earliest time of the next judgment: with new evidence, and without it.
+    /// Earliest time of the next judgment if something has changed.
     judge_from: Instant,
+    /// Time of the next judgment if nothing changes.
     judge_by: Instant,
     outputs: VecDeque<Output>,
 }
@@ -179,7 +192,7 @@ impl Coordinator {
         }
     }
 
-    /// Handles an input that happened at `now`, with the replicated state `fleet`.
+    /// Handles an input that happened at `now`.
     pub fn handle(&mut self, now: Instant, cluster: &ClusterState, input: Input) {
         let mut has_changes = true;
         let mut traffic = true;
@@ -223,7 +236,8 @@ impl Coordinator {
         }
         self.poll_members(now, cluster);
         self.has_changes |= has_changes;
-        // Without a reading, no report would cause the updates that a rollback needs.
+        // An unreadable balancer appears in no report, so no report would trigger the traffic
+        // updates that a rollback needs.
         let is_unread = |name| !self.reports.ignored_watchers(now, cluster, name).is_empty();
         if has_changes || traffic || cluster.groups().keys().any(is_unread) {
             self.send_traffic_updates(now, cluster);
@@ -234,12 +248,10 @@ impl Coordinator {
         self.manage_voters(now, cluster);
     }
 
-    /// Returns the connections that drains have left open.
     pub fn undrained_connections(&self) -> &UndrainedConnections {
         &self.undrained
     }
 
-    /// Returns the next output.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -253,10 +265,12 @@ impl Coordinator {
         earliest(Some(self.next_poll_at.min(self.next_voter_check_at)), judgment_at)
     }
 
-    /// Whether a holder that asks to begin may do so, by the current evidence. If the permit has begun before, the
-    /// holder continues when its service is out of action or already runs the target release, or, for maintenance, when no
-    /// balancer sends to it. Otherwise the request is judged like the first one: a service that is not proven ready, as
-    /// its daemon has just started, may still serve.
+    /// Whether the current reports allow a holder to begin its permit.
+    ///
+    /// If the permit has begun before, the holder may continue when its service is out of action or
+    /// already runs the target release. For maintenance, it may continue when no balancer sends to
+    /// it. Otherwise the request is judged like the first one, because a service whose daemon has
+    /// just started may still serve although it is not proven ready.
     pub fn may_begin(
         &self,
         now: Instant,
@@ -284,7 +298,8 @@ impl Coordinator {
                         && !cluster.is_restart_permit(permit)
                 }
             };
-            // What an earlier incarnation has told the balancers, only they can prove.
+            // Only the balancers can prove that an earlier incarnation has withdrawn the server
+            // from them.
             let is_withdrawn = || {
                 let mut groups = affected_groups(cluster, permit).peekable();
                 permit.maintenance().is_some()
@@ -304,7 +319,8 @@ impl Coordinator {
         })
     }
 
-    /// Whether a holder whose services are ready may close: the balancers are seen to send to them.
+    /// Whether a holder whose services are ready may close its permit. The balancers must be seen
+    /// to send to these services.
     pub fn may_close(
         &self,
         now: Instant,
@@ -318,10 +334,11 @@ impl Coordinator {
         })
     }
 
-    /// Takes the vote of a member that an operator removes. The member cannot be removed before that.
+    /// Starts to take the vote from a member that an admin removes. The member cannot be removed
+    /// while it is a voter.
     ///
     /// # Errors
-    /// The other voters could not agree without the member.
+    /// The other voters would have no majority without the member.
     pub fn remove_voter(
         &mut self,
         now: Instant,
@@ -333,7 +350,6 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Returns the evidence from the members.
     pub fn reports(&self) -> &HealthReports {
         &self.reports
     }
@@ -351,7 +367,8 @@ impl Coordinator {
         Some((evaluation, self.progress.get(name)?))
     }
 
-    /// Returns whether a report shows a new condition of a service that is under a permit, and whose balancers are read.
+    /// Whether a report shows a new condition of a service that is under a permit, in a group whose
+    /// balancers are watched.
     fn reports_holder_step(
         &self,
         cluster: &ClusterState,
@@ -385,8 +402,8 @@ impl Coordinator {
         }
     }
 
-    /// Sends each holder, and each node with two instances, its traffic update when that has changed or answers a newer
-    /// question.
+    /// Sends a traffic update to each holder, and to each node with two instances, if the update
+    /// has changed or comes from a newer round.
     fn send_traffic_updates(&mut self, now: Instant, cluster: &ClusterState) {
         let before = core::mem::take(&mut self.sent_traffic);
         let holders = cluster.permits().values().flat_map(|permit| {

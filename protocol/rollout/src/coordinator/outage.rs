@@ -1,4 +1,8 @@
-//! Failed probes in a group, and whether the failing servers stay in the balancers (rules Shared failure and Last server of `docs/safety.md`).
+//! Tracks the failing probes of a group, and decides whether the failing servers stay in the
+//! balancers.
+//!
+//! They stay in a shared failure, in which most servers fail at once (rule Shared failure of
+//! `docs/safety.md`). They also stay if no other server has traffic (rule Last server).
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,16 +25,17 @@ pub struct Outage {
     pub failing: BTreeMap<NodeId, Instant>,
     /// Failing servers that may still serve some pages.
     pub running: BTreeSet<NodeId>,
-    /// Whether the failure is shared, so that these stay in the balancers.
+    /// Whether the failure is shared, so that the `running` servers stay in the balancers.
     pub is_shared: bool,
     /// Last time at which a failure was shared.
     pub shared_at: Option<Instant>,
-    /// Whether no other server has users, so that the running ones stay in the balancers for that reason.
+    /// Whether no other server has traffic, which also keeps the `running` servers in the
+    /// balancers.
     pub is_last_resort: bool,
 }
 
 impl Outage {
-    /// Returns the state with which a new leader begins.
+    /// Returns the initial state of a new leader, from the alarms in the log.
     pub(super) fn from_log(group: &Group) -> Self {
         Self {
             is_shared: group.health.alarms.contains_key(&AlarmKind::SharedFailure),
@@ -38,7 +43,8 @@ impl Outage {
         }
     }
 
-    /// Follows the fresh reports of the servers that count. `is_complete` says that all have had time to report.
+    /// Updates the state from the fresh reports of the counted servers. `is_complete` means that
+    /// all servers have had time to report.
     pub(super) fn update(
         &mut self,
         now: Instant,
@@ -55,11 +61,13 @@ impl Outage {
             .map(|(node, _)| *node)
             .collect_set();
         self.is_shared = if self.is_shared {
-            // Otherwise the first server that recovers would get all users.
+            // The failure stays shared until half of the servers are ready. Otherwise the first
+            // server that recovers would get all traffic.
             let ready = services.iter().filter(|(_, it)| passes_probe(it)).count();
             !is_complete || (!self.running.is_empty() && 2 * ready < services.len())
         } else {
-            // A server that is being restarted has no probe that could fail. Of two servers, the other one must not leave for that.
+            // A restarting server has no probe that could fail. In a group of two, that must not
+            // take the other server out of the balancers.
             let is_away = |service: &ServiceReport| {
                 matches!(service.condition, ServiceCondition::Moving { .. })
                     && service.failing.is_none()
@@ -88,7 +96,8 @@ impl Outage {
         self.keeps_failing_servers() && self.running.contains(&node)
     }
 
-    /// Returns whether the servers that fail their probe and take connections stay in the balancers.
+    /// Returns whether the servers that fail their probe and take connections stay in the
+    /// balancers.
     pub fn keeps_failing_servers(&self) -> bool {
         self.is_shared || self.is_last_resort
     }
@@ -101,8 +110,8 @@ pub(super) fn passes_probe(service: &ServiceReport) -> bool {
     )
 }
 
-/// Returns whether most servers do well that run the release which the group comes from, or goes back to. The other release is
-/// then the cause.
+/// Whether most servers on the proven release pass their probe. In that case the other release
+/// causes the failures. The proven release is the one that the group comes from, or rolls back to.
 fn is_proven_release_healthy(group: &Group, services: &[(NodeId, &ServiceReport)]) -> bool {
     let proven = group.returns_to().or(group.stable);
     let on_proven = || services.iter().map(|(_, it)| *it).filter(|it| it.release == proven);

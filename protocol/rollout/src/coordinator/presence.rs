@@ -1,4 +1,7 @@
-//! Servers that come and go: which are absent or back, which serve a stale release, and which have left.
+//! Detects servers that have become absent or have returned, and servers that must catch up with
+//! their group's release.
+//!
+//! An absent server is unreachable and gets no traffic, so it does not count in its group.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -15,19 +18,22 @@ use baton_base::id::{GroupName, NodeId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
-/// Time for which a server that has left stays in the roster, so that it hears of its own entry.
+/// How long a server that has left stays in the member list, so that it receives the log entry
+/// about its departure.
 pub(super) const DEPARTURE_DELAY: Duration = Duration::from_secs(3);
 
 impl HealthReports {
-    /// Returns the members that have been silent for the group's `absent_after`, and to which every balancer is seen to send
-    /// nothing. Without a reading, there are none. A person's consent to downtime shortens the silence, and needs no balancer.
+    /// Returns the members that have been unreachable for the group's `absent_after`, and to which
+    /// every balancer is seen to send nothing. The result is empty if the balancers cannot be read.
+    ///
+    /// If an admin has allowed downtime, the wait is shorter and the group needs no balancer.
     pub(super) fn absence_candidates(
         &self,
         now: Instant,
         cluster: &ClusterState,
         (name, group): (&GroupName, &Group),
     ) -> BTreeSet<NodeId> {
-        // The way back leaves dead servers behind by its own rule.
+        // A rollback has its own rule for leaving dead servers behind.
         let has_consent = group.has_downtime_consent(cluster.level()) && !group.is_rolling_back();
         let after =
             has_consent.then_some(ABSENT_AFTER_MIN).or(group.policy.absent_after.duration());
@@ -46,7 +52,7 @@ impl HealthReports {
             .collect_set()
     }
 
-    /// Returns the next server that leaves the count of a group, or returns to it.
+    /// Returns the next server that becomes absent from a group, or returns to it.
     pub(super) fn next_presence_change(
         &self,
         now: Instant,
@@ -90,7 +96,8 @@ impl HealthReports {
                 && member.running == Some(stable)
                 && service.release != Some(stable);
             let can_move = match service.condition {
-                // The permit would stay open for as long as a person keeps the server out of the balancer.
+                // The permit would stay open for as long as an admin keeps the server out of the
+                // balancer.
                 ServiceCondition::Available => self.receives_traffic(now, cluster, name, *node),
                 ServiceCondition::Unready { .. } | ServiceCondition::Dead { .. } => true,
                 _ => false,

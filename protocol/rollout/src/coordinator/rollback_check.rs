@@ -1,4 +1,4 @@
-//! Check that a group can go back to an earlier release: some member must still have it.
+//! Rejects a rollback to a release that no member has any more.
 
 use crate::cluster::ClusterState;
 use crate::cluster::command::{ClusterCommand, NewRollout, RolloutDirection};
@@ -8,11 +8,11 @@ use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
 
 impl Coordinator {
-    /// Returns why a command must be refused: the group would go back to a release that no member has, and the rollout
-    /// would wait forever.
+    /// Returns why a command must be rejected: it rolls back to a release that no member has, so
+    /// the rollout would wait forever.
     ///
     /// # Errors
-    /// No member is known to have the release, and not all have had time to report.
+    /// No member is known to have the release, but not all members have had time to report.
     pub fn check_rollback(
         &self,
         now: Instant,

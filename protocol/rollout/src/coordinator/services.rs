@@ -1,4 +1,7 @@
-//! Care of the services, with or without a rollout: the word on shared failures, alarms, and servers that come and go.
+//! Monitors the services, with or without a rollout.
+//!
+//! The leader notifies servers of shared failures, records alarms and crashes, and tracks servers
+//! that join, become absent or leave.
 
 use core::time::Duration;
 
@@ -14,19 +17,22 @@ use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::time::{Instant, UnixTime};
 
-/// Pause between two checkups of the services. Each adds at most two entries for a group to the log.
+/// Each check of the services adds at most two entries per group to the log.
 const SERVICE_CHECK_INTERVAL: Duration = Duration::from_millis(1_900);
 
-/// Time without a serving server after which a new one starts without the group's files. A restart of a daemon is shorter.
+/// How long no server may serve before a new server starts without the group's files. A restart of
+/// a daemon takes less.
 const UNSERVED_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Coordinator {
-    /// Tells each failing server whether it stays in the balancers: at once, and again in each round, as a message may be lost.
+    /// Tells each failing server whether it stays in the balancers. The message is sent at once,
+    /// and again in each round because it may be lost.
     pub(super) fn notify_failing_servers(&mut self, now: Instant, cluster: &ClusterState) {
         self.reports.update_outages(now, cluster);
         let before = core::mem::take(&mut self.sent_shared_failures);
         for name in cluster.groups().keys() {
-            // A new leader that has not heard most servers yet must not take back the word of the last one.
+            // A new leader that has not heard from most servers yet must not revoke what the
+            // previous leader has told them.
             let outage = self.reports.outage(name).filter(|outage_state| {
                 outage_state.is_shared || self.reports.has_waited_for_reports(now)
             });
@@ -42,7 +48,7 @@ impl Coordinator {
         }
     }
 
-    /// Records crashes and alarms, and follows the servers that come and go.
+    /// Records crashes and alarms, and tracks the servers that become absent, return or leave.
     pub(super) fn check_services(
         &mut self,
         (now, wall): (Instant, UnixTime),
@@ -61,7 +67,8 @@ impl Coordinator {
             let health_update = AlarmCheck { now, wall, cluster, reports, name, group }
                 .health_update()
                 .map(ClusterCommand::RecordHealth);
-            // The first of these changes the generation of the group, which the second names.
+            // Only one of these is proposed: a change of presence raises the group's generation,
+            // and a catch-up names the generation that it expects.
             let presence = reports
                 .next_presence_change(now, cluster, (name, group))
                 .map(ClusterCommand::SetPresence);
@@ -74,7 +81,8 @@ impl Coordinator {
         self.remove_departed_members(now, cluster);
     }
 
-    /// Lets new servers start without the files of a group that no other server has served for a while.
+    /// Lets new servers start without the files of a group that no other server has served for a
+    /// while.
     fn admit_needed_servers(&mut self, now: Instant, cluster: &ClusterState) {
         let before = core::mem::take(&mut self.unserved_since);
         for (name, group) in cluster.groups() {
@@ -112,7 +120,8 @@ impl Coordinator {
         }
     }
 
-    /// Removes the members that have left, once they have had time to hear of that.
+    /// Removes the members that have left, once they have had time to receive the log entry about
+    /// it.
     fn remove_departed_members(&mut self, now: Instant, cluster: &ClusterState) {
         self.left_since.retain(|node, _| cluster.has_left(*node));
         for (node, _) in cluster.members().iter().filter(|(_, member)| member.has_left) {

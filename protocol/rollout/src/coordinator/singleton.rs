@@ -1,4 +1,9 @@
-//! Choice of the server that runs the workers with `once` (rule Once of `docs/safety.md`).
+//! Chooses the server that runs a group's singleton workers, those marked `once` (rule Once of
+//! `docs/safety.md`).
+//!
+//! One server holds the singleton lease, the right to run these workers. To move it, the leader
+//! recalls the lease, waits for the report that the workers have stopped, frees the lease, and
+//! gives it to another server.
 
 use crate::agent::report::ServiceCondition;
 use crate::cluster::ClusterState;
@@ -11,7 +16,7 @@ use baton_base::id::{GroupName, NodeId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
-/// Knowledge of the leader about the seat of one group.
+/// Inputs of the decisions about one group's singleton lease.
 #[derive(Clone, Copy)]
 pub struct SingletonPlanner<'a> {
     now: Instant,
@@ -36,7 +41,7 @@ pub enum Placement {
     Stranded,
 }
 
-/// Returns the decisions that the log still lacks.
+/// Returns the lease changes to propose, at most one per group.
 pub(super) fn lease_commands(
     now: Instant,
     cluster: &ClusterState,
@@ -50,7 +55,6 @@ pub(super) fn lease_commands(
 }
 
 impl<'a> SingletonPlanner<'a> {
-    /// Looks at a group.
     pub fn new(
         now: Instant,
         cluster: &'a ClusterState,
@@ -80,7 +84,8 @@ impl<'a> SingletonPlanner<'a> {
         (is_free || is_given_up).then_some(LeaseChange::Free(seat.id))
     }
 
-    /// Whether `node` has the seat, and is to give it up. Its maintenance waits for that, so that the workers run during its reboot.
+    /// Whether `node` holds the lease and must give it up. Its maintenance waits for the handover,
+    /// so that the workers keep running during its reboot.
     pub(super) fn must_hand_over(self, node: NodeId) -> bool {
         self.group
             .settings
@@ -88,7 +93,7 @@ impl<'a> SingletonPlanner<'a> {
             .is_some_and(|seat| seat.node == node && (seat.is_recalled || self.must_move(node)))
     }
 
-    /// Returns the whereabouts; `None` if the group has no such worker.
+    /// Returns where the singleton workers are; `None` if the group has none.
     pub fn placement(self) -> Option<Placement> {
         self.cluster.needs_singleton_lease(self.group).then(|| match self.group.settings.seat {
             Some(seat)
@@ -110,7 +115,8 @@ impl<'a> SingletonPlanner<'a> {
             || ((!self.may_stay(node) || self.is_broken(node)) && self.next_holder().is_some())
     }
 
-    /// Workers start only beside a service that is ready. Under a permit, that is a matter of the rollout.
+    /// Whether the service on `node` is down, so that its workers cannot start. Under a permit, the
+    /// rollout deals with that instead.
     fn is_broken(self, node: NodeId) -> bool {
         self.group.stable.is_some()
             && self.cluster.permit_in(self.name, node).is_none()
@@ -134,7 +140,8 @@ impl<'a> SingletonPlanner<'a> {
                 || running.is_none_or(|release| cluster.has_once_worker(release)))
     }
 
-    /// On a first deployment, no service is available before its workers have run.
+    /// Returns a server that can take the lease. On a first deployment it need not be available,
+    /// because no service is available before its workers have run.
     fn next_holder(self) -> Option<NodeId> {
         let is_ready =
             |condition: &ServiceCondition| condition.is_available() || self.group.stable.is_none();

@@ -1,7 +1,9 @@
-//! Traffic from the load balancers in front of a group, as read by the nodes that watch them.
+//! Which servers get traffic from a group's load balancers. A watcher is a node that reads a
+//! balancer and reports its server list.
 //!
-//! If a group has watchers, silence is no consent: a node is available, and its permit can close, only if every
-//! balancer is freshly seen to send to it. Other groups are judged without this, and `unread` has the exception for rollbacks.
+//! If a group has watchers, a missing report proves nothing: a node is available, and its permit
+//! can close, only if fresh reports show that every balancer sends to it. Groups without watchers
+//! are judged without this check. `unread` has the exception for rollbacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +20,8 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
 impl HealthReports {
-    /// Returns the traffic to `node` by fresh readings; `None` if nobody watches the balancers or `node` is not a
-    /// member.
+    /// Returns the traffic to `node` according to fresh reports; `None` if no node watches the
+    /// balancers or `node` is not a member.
     pub fn traffic(
         &self,
         now: Instant,
@@ -30,7 +32,7 @@ impl HealthReports {
         self.traffic_without(now, cluster, (name, node), &BTreeSet::new())
     }
 
-    /// Like [`Self::traffic`], as if the group did not have the balancers of `excluded`.
+    /// Like [`Self::traffic`], but ignores the balancers of the watchers in `excluded`.
     pub(super) fn traffic_without(
         &self,
         now: Instant,
@@ -82,8 +84,8 @@ impl HealthReports {
         }) || mutant::active(Mutant::UnseenByBalancer)
     }
 
-    /// Whether the service is proven to serve nobody, so that a repair takes nothing away. It is dead, or it is not
-    /// ready and every balancer is seen to send it nothing.
+    /// Whether the service is proven to serve nobody, so that a repair takes nothing away. It is
+    /// dead, or it is not ready and every balancer is seen to send it nothing.
     pub fn serves_nobody(
         &self,
         now: Instant,
@@ -100,7 +102,8 @@ impl HealthReports {
         }
     }
 
-    /// Whether every balancer is seen to send nothing to `node`. The own nginx of a silent server counts as gone with it.
+    /// Whether every balancer is seen to send nothing to `node`. The local nginx of an unreachable
+    /// server counts as down with it.
     pub fn is_cut_off(
         &self,
         now: Instant,
@@ -114,7 +117,7 @@ impl HealthReports {
             || has_local_nginx && self.fresh_report(now, cluster, node).is_none()
     }
 
-    /// Whether a person has set `node` to maintenance in a balancer. No release changes that.
+    /// Whether an admin has set `node` to maintenance in a balancer. No release changes that.
     pub fn is_disabled_in_balancer(
         &self,
         now: Instant,
@@ -151,7 +154,7 @@ impl HealthReports {
         })
     }
 
-    /// Names a balancer that could not follow an update of `node`, and the remedy.
+    /// Describes a balancer that could not follow an update of `node`, with the fix.
     pub fn balancer_blocker(
         &self,
         now: Instant,
@@ -186,7 +189,7 @@ impl HealthReports {
                 )),
                 None => Some(format!("{lb}'s balancer has no server {entry_name}; to add it, {}", apply(lb))),
                 Some(_) if !ports.has_second_port() => None,
-                // A shift to the other slot would end the maintenance that a person has ordered.
+                // A shift to the other slot would end the maintenance that an admin has set.
                 Some(server) if server.state.starts_with("MAINT") => {
                     Some(format!("{lb}'s balancer has {entry_name} in {}: set it ready there", server.state))
                 }
@@ -200,7 +203,7 @@ impl HealthReports {
         })
     }
 
-    /// Names a balancer that has a slot of `node` at a port which the slot has given up.
+    /// Describes a balancer that still lists a slot of `node` at a port that the slot has given up.
     pub fn stale_port_blocker(
         &self,
         now: Instant,
@@ -256,7 +259,8 @@ impl HealthReports {
         watchers.filter_map(move |watcher| self.server_list(now, cluster, name, watcher))
     }
 
-    /// Returns the servers in each freshly read balancer of a group, with the name of the node that reads it.
+    /// Returns the server list of each freshly read balancer of a group, with the name of its
+    /// watcher.
     pub(super) fn server_lists<'a>(
         &'a self,
         now: Instant,

@@ -1,7 +1,9 @@
-//! Connections that the drains of each group's last rollout have left open.
+//! Remembers how many connections were still open after each server's drain in a group's last
+//! rollout.
 //!
-//! A holder reports their number only until its new process is ready, which may be sooner than anybody asks. So the leader
-//! remembers it for the output of the rollout. No decision depends on it, and a new leader knows only later drains.
+//! A holder reports this number only until its new process is ready, which may be before any client
+//! asks. So the leader keeps it for the output of the rollout. No decision depends on it, and a new
+//! leader knows only the drains since its election.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +17,8 @@ use baton_base::id::{GroupName, NodeId, RolloutId};
 pub struct UndrainedConnections(BTreeMap<GroupName, (RolloutId, BTreeMap<NodeId, u32>)>);
 
 impl UndrainedConnections {
-    /// Records the number in the report of a node that holds a permit for a rollout.
+    /// Records the number of open connections from the report of a node that holds a rollout
+    /// permit.
     pub(super) fn record(&mut self, cluster: &ClusterState, node: NodeId, report: &HealthReport) {
         for step in cluster.permits_of(node).filter_map(Permit::step) {
             self.record_step(cluster, node, step, report);
@@ -39,7 +42,8 @@ impl UndrainedConnections {
         counts.insert(node, count);
     }
 
-    /// Returns the number of connections that the drain of `node` in a rollout has left open, unless it is 0.
+    /// Returns the number of connections that the drain of `node` in a rollout has left open,
+    /// unless it is 0.
     pub fn count(&self, group: &GroupName, rollout: RolloutId, node: NodeId) -> Option<u32> {
         let (_, counts) = self.0.get(group).filter(|(known, _)| *known == rollout)?;
         counts.get(&node).copied()

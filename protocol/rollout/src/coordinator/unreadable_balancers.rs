@@ -1,6 +1,7 @@
-//! Balancers that the leader cannot read (rule Dead balancer of `docs/safety.md`).
+//! Handles balancers whose state the leader cannot read (rule Dead balancer of `docs/safety.md`).
 //!
-//! Such a balancer may still send, so a forward rollout waits for it. A rollback does not, because its users may suffer meanwhile.
+//! Such a balancer may still send traffic, so a forward rollout waits for it. A rollback ignores it
+//! after a timeout, because users may be getting errors in the meantime.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -15,11 +16,12 @@ use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
-/// Time without a reading after which a rollback goes on without a balancer. A restart of its node takes less.
+/// How long a balancer must be unreadable before a rollback ignores it. A restart of its node takes
+/// less.
 const UNREADABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl HealthReports {
-    /// Returns the watchers of shared balancers without a fresh reading.
+    /// Returns the watchers of shared balancers that have reported no fresh server list.
     pub fn unreadable_watchers(
         &self,
         now: Instant,
@@ -32,7 +34,8 @@ impl HealthReports {
             .collect_set()
     }
 
-    /// Whether a balancer may have a former port, and its reading is probably on its way, as after an election.
+    /// Whether a balancer may still list a former port, and its server list will probably arrive
+    /// soon, as after an election.
     pub(super) fn awaits_ports(
         &self,
         now: Instant,
@@ -47,7 +50,8 @@ impl HealthReports {
         })
     }
 
-    /// Says why the own nginx of a living server cannot be read. That makes this server unavailable, and holds up no other.
+    /// Describes why the local nginx of a reachable server cannot be read. That makes this server
+    /// unavailable, but blocks no other server.
     pub fn local_nginx_problem(
         &self,
         now: Instant,
@@ -70,7 +74,7 @@ impl HealthReports {
         })
     }
 
-    /// Returns the watchers without which the rollout under way goes on.
+    /// Returns the watchers whose unreadable balancers the current rollback ignores.
     pub fn ignored_watchers(
         &self,
         now: Instant,
@@ -98,7 +102,8 @@ impl HealthReports {
         unread
     }
 
-    /// Returns the traffic to `node` from the balancers that count now; `None` if there are none.
+    /// Returns the traffic to `node` from the balancers that are not ignored; `None` if there are
+    /// none.
     pub(super) fn effective_traffic(
         &self,
         now: Instant,
@@ -109,7 +114,8 @@ impl HealthReports {
         self.traffic_without(now, cluster, (name, node), &self.ignored_watchers(now, cluster, name))
     }
 
-    /// Returns the traffic as `node` is to hear it. A balancer that is passed over may still send, so each drain takes its blind wait.
+    /// Returns the traffic update to send to `node`. An ignored balancer may still send traffic, so
+    /// the update confirms no drain, and each drain waits for its fixed time.
     pub(super) fn traffic_to_report(
         &self,
         now: Instant,
@@ -140,7 +146,8 @@ impl HealthReports {
         }))
     }
 
-    /// Whether users get to a ready service on `node` through each balancer that can be read. This is for people: a permit needs more.
+    /// Whether users reach a ready service on `node` through each readable balancer. This is only
+    /// for display: a permit needs stronger proof.
     pub fn is_in_use(
         &self,
         now: Instant,
@@ -177,7 +184,7 @@ impl HealthReports {
         Some(self.describe_unreadable(now, cluster, name, node))
     }
 
-    /// Like [`Self::read_problem`], for the balancers that hold up the rollout under way.
+    /// Like [`Self::read_problem`], but only for the balancers that block the current rollout.
     pub(super) fn blocking_balancer(
         &self,
         now: Instant,
@@ -189,7 +196,7 @@ impl HealthReports {
         Some(self.describe_unreadable(now, cluster, name, *blocking.first()?))
     }
 
-    /// Says why the leader has no reading from `node`, and what helps.
+    /// Describes why the leader has no server list from `node`, with the fix.
     pub fn describe_unreadable(
         &self,
         now: Instant,

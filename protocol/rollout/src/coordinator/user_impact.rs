@@ -1,4 +1,5 @@
-//! Evidence about what the users get: requests that the balancers count, and probes that fail.
+//! What the users of a service experience, derived from the requests that the balancers count and
+//! from failing probes.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +34,8 @@ pub enum Trouble {
 }
 
 impl HealthReports {
-    /// Returns why the users of a group may not be served; `None` if the leader sees no such reason.
+    /// Returns why the users of a group may not be served; `None` if the leader sees no such
+    /// reason.
     pub fn trouble(
         &self,
         now: Instant,
@@ -69,8 +71,11 @@ impl HealthReports {
         self.outages.get(name)
     }
 
-    /// Whether a repair of the service takes nothing away that works: it serves nobody, or is kept in despite its probe.
-    /// The last server still has all users, so it goes only for a rollback, with consent, or if its group has no other.
+    /// Whether a repair of the service interrupts nothing that works: the service serves nobody, or
+    /// stays in the balancers although it fails its probe.
+    ///
+    /// The last server still has all traffic. It is repaired only in a rollback, if downtime is
+    /// allowed, or if its group has no other server.
     pub fn is_repairable(
         &self,
         now: Instant,
@@ -89,7 +94,8 @@ impl HealthReports {
             })
     }
 
-    /// Whether a server passes its probe and is not held out of the balancers. For a silent server, the balancers tell.
+    /// Whether a server passes its probe and is not cut off from the balancers. For an unreachable
+    /// server, only the balancers decide.
     pub(super) fn is_serving(
         &self,
         now: Instant,
@@ -124,13 +130,15 @@ impl HealthReports {
             && matches!(condition, Some(ServiceCondition::Moving { .. }))
     }
 
-    /// Whether a balancer of the group asks the service itself, so that baton cannot keep a failing server in it.
+    /// Whether a balancer of the group runs its own HTTP check, so that baton cannot keep a failing
+    /// server in it.
     pub fn has_http_check(&self, now: Instant, cluster: &ClusterState, name: &GroupName) -> bool {
         self.server_lists(now, cluster, name)
             .any(|(_, servers)| servers.values().any(|it| it.has_http_check))
     }
 
-    /// Returns the remarks that matter to a group, each with the node beside whose balancer the line is.
+    /// Returns the warnings about balancer configurations that concern a group, each with the
+    /// watcher that has reported it.
     pub fn config_warnings<'a>(
         &'a self,
         now: Instant,
@@ -143,7 +151,8 @@ impl HealthReports {
         })
     }
 
-    /// Names a line because of which requests to a group are not counted.
+    /// Describes a line in a balancer's configuration that keeps the group's requests from being
+    /// counted.
     pub fn uncounted_reason(
         &self,
         now: Instant,
@@ -158,7 +167,8 @@ impl HealthReports {
         Some(format!("on {}, {}", cluster.node_name(watcher), warning.problem))
     }
 
-    /// Returns the members that get users with another release than the group's last rollout has ended on.
+    /// Returns the members that get traffic on a release other than the one that the group's last
+    /// rollout ended on.
     pub fn stale_members(
         &self,
         now: Instant,
@@ -177,7 +187,8 @@ impl HealthReports {
         installed.map(|(node, _)| *node).filter(is_stale).collect()
     }
 
-    /// Returns the group's servers in the balancer of `watcher`, each with the fresh report of its service.
+    /// Returns the group's servers in the balancer of `watcher`, each with the fresh report of its
+    /// service.
     pub fn balancer_entries<'a>(
         &'a self,
         now: Instant,
@@ -210,7 +221,7 @@ impl HealthReports {
         {
             let mut history = self.requests.remove(name).unwrap_or_default();
             history.timeline.track_rollout(second(now), group.active().map(|it| it.id));
-            // Requests with replaced settings say nothing about the present ones.
+            // Requests under replaced settings say nothing about the current settings.
             if let Some(done) = group.rollouts.last().filter(|it| it.phase == RolloutPhase::Done) {
                 history.replace_release(done.release, done.error_guard_id());
             }
@@ -257,7 +268,8 @@ impl HealthReports {
     }
 }
 
-/// Returns the report of a service that has the new settings of a rollout, as if these were another release.
+/// If a service has the new settings of a rollout, returns its report with these settings presented
+/// as a separate release.
 pub fn with_settings_as_release(
     service: &ServiceReport,
     rollout: &Rollout,

@@ -1,5 +1,8 @@
-//! Second opinions on new instances: whether a page that fails there fails on other servers, too, and whether the balancers can
-//! connect (rules Visit and Reach of `docs/safety.md`).
+//! Cross-checks failed visits of new instances (rules Visit and Reach of `docs/safety.md`).
+//!
+//! In a visit, a server requests pages from an instance as a user would. If a page fails on a new
+//! instance, the leader has other servers request it too. If it fails there as well, the release is
+//! not to blame. The leader also checks that the balancers can connect to each new instance.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -17,45 +20,44 @@ use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
-/// Servers that are asked again.
+/// Maximum number of other servers that repeat a failed visit.
 const REFERENCE_SERVERS_MAX: usize = 3;
 
-/// Time for which a balancer must fail to connect to an instance that listens only locally. Its last check may be from before the start.
+/// How long a balancer must fail to connect to an instance that listens only locally. The
+/// balancer's last check may predate the instance's start.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Doubts about the new instances of one group.
+/// State of the cross-checks of one group's new instances.
 #[derive(Clone, Debug, Default)]
 pub struct VisitChecks {
     /// Round in which each server was first seen to fail its visit.
     failing: BTreeMap<NodeId, Round>,
     /// Time since which no balancer can connect to each instance that listens only locally.
     unreached: BTreeMap<NodeId, Instant>,
-    /// Failure that all servers which were asked have, too.
+    /// Failure that all reference servers have too.
     pub shared: Option<SharedPageFailure>,
-    /// Last time at which there was one.
+    /// Last time at which `shared` was set.
     pub shared_at: Option<Instant>,
-    /// Last round in which the servers got their words.
+    /// Last round in which the servers were notified.
     notified_round: Round,
 }
 
-/// Page that fails on a new instance, and on another one.
+/// A page that fails on a new instance and on a reference server.
 #[derive(Clone, Debug)]
 pub struct SharedPageFailure {
-    /// Path of the page.
     pub path: String,
     /// Server of the new instance.
     pub holder: NodeId,
-    /// Server of the other one.
+    /// Server on which the page fails too.
     pub reference: NodeId,
 }
 
 impl HealthReports {
-    /// Returns the doubts about a group whose rollout is under way.
     pub fn visit_checks(&self, name: &GroupName) -> Option<&VisitChecks> {
         self.visit_checks.get(name)
     }
 
-    /// Returns the site in front of a group.
+    /// Returns the public site of a group, as a watcher has reported it.
     pub fn site(&self, name: &GroupName, group: &Group) -> Option<BalancerSite> {
         group
             .watchers
@@ -63,7 +65,8 @@ impl HealthReports {
             .find_map(|watcher| self.last_report(*watcher)?.sites.get(name).cloned())
     }
 
-    /// Returns a balancer whose own check fails on the newest instance of `node`, although that is ready.
+    /// Returns a balancer whose own check fails on the newest instance of `node`, although that is
+    /// ready.
     fn failed_check<'a>(
         &'a self,
         now: Instant,
@@ -86,7 +89,7 @@ impl HealthReports {
         })
     }
 
-    /// Names such a balancer, with the remedy.
+    /// Describes the balancer that [`Self::failed_check`] finds, with the fix.
     pub fn describe_failed_check(
         &self,
         now: Instant,
@@ -112,7 +115,8 @@ impl HealthReports {
         ))
     }
 
-    /// Returns the servers that are asked again: those on the old release, or else updated ones.
+    /// Returns the servers that repeat a failed visit: ready servers on the old release, or else
+    /// updated ones.
     fn reference_servers<'a>(
         &'a self,
         now: Instant,
@@ -155,7 +159,8 @@ impl Coordinator {
             || self.reports.failed_check(now, cluster, name, node).is_none()
     }
 
-    /// Follows the doubts of all groups, and gives their servers a word in each round, as a message may be lost.
+    /// Updates the cross-checks of all groups. The servers are notified in each round, because a
+    /// message may be lost.
     pub(super) fn update_visit_checks(&mut self, now: Instant, cluster: &ClusterState) {
         let mut before = core::mem::take(&mut self.reports.visit_checks);
         for (name, group) in cluster.groups().iter().filter(|_| cluster.level() >= Level::FIFTH) {
@@ -177,7 +182,7 @@ impl Coordinator {
 }
 
 impl VisitChecks {
-    /// Follows the pages that fail under permits, and returns the words about them.
+    /// Tracks the pages that fail on holders, and returns the messages to send about them.
     fn check_pages(
         &mut self,
         now: Instant,
@@ -191,7 +196,8 @@ impl VisitChecks {
         }));
         self.failing.retain(|node, _| holders.iter().any(|(it, _)| it == node));
         self.shared = None;
-        // A new leader that has not heard the other servers yet would take a holder for alone.
+        // A new leader that has not heard from the other servers yet would conclude that only the
+        // holder fails.
         if holders.is_empty() || !reports.has_waited_for_reports(now) {
             return Vec::new();
         }
@@ -224,7 +230,8 @@ impl VisitChecks {
         messages
     }
 
-    /// Follows the new instances that listen only locally, and returns the words for those that a balancer elsewhere cannot reach.
+    /// Tracks the new instances that listen only locally, and returns a message for each one that a
+    /// balancer on another server cannot reach.
     fn check_reachability(
         &mut self,
         now: Instant,

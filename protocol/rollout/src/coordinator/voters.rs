@@ -1,4 +1,7 @@
-//! Choice of the voters: adds voters as members join, and replaces those that stay away.
+//! Manages the voters, the members that take part in consensus: adds voters as members join, and
+//! replaces voters that stay unreachable.
+//!
+//! A chosen member first receives the log as a learner, and is promoted once it has caught up.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -12,16 +15,16 @@ use baton_base::time::Instant;
 use baton_mesh::consensus::ReplicationProgress;
 use baton_mesh::trust::certificate::MemberRole;
 
-/// How long a voter may be silent before it is replaced: longer than a restart of its host.
+/// How long a voter may be unreachable before it is replaced. A reboot of its host takes less.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Pauses between replacements.
 const REPLACEMENT_BACKOFF: Backoff = Backoff::new(VOTER_TIMEOUT, Duration::from_secs(960));
 
 /// Log entries that a learner may be behind when it becomes a voter.
 const LEARNER_LAG_MAX: u64 = 64;
 
-/// How long a request to remove a voter counts. It is repeated every second until the voter is removed.
+/// How long a request to remove a voter stays valid. The request is repeated every second until the
+/// voter is removed.
 const REMOVAL_REQUEST_TTL: Duration = Duration::from_secs(3);
 
 /// Change of the voters.
@@ -40,12 +43,11 @@ pub enum VoterStep {
     },
 }
 
-/// Manager of the voters, on the leader.
 #[derive(Debug)]
 pub struct VoterManager {
     progress: BTreeMap<VoterId, ReplicationProgress>,
     last_active_at: BTreeMap<VoterId, Instant>,
-    /// Members that an operator removes, and when that was last requested.
+    /// Members that an admin is removing, with the time of the last request.
     leaving: BTreeMap<NodeId, Instant>,
     replacement_backoff: Backoff,
     next_replacement_at: Instant,
@@ -61,7 +63,6 @@ pub fn desired_voter_count(candidates: usize) -> usize {
 }
 
 impl VoterManager {
-    /// Creates a manager that knows no voters yet.
     pub fn new(now: Instant) -> Self {
         Self {
             progress: BTreeMap::new(),
@@ -72,7 +73,6 @@ impl VoterManager {
         }
     }
 
-    /// Updates the progress of the voters.
     pub fn update_progress(
         &mut self,
         now: Instant,
@@ -88,11 +88,11 @@ impl VoterManager {
         self.progress = progress;
     }
 
-    /// Starts to take the vote of a member that an operator removes. A removed member is cut off, so the other voters
-    /// must first be able to agree alone.
+    /// Starts to take the vote from a member that an admin removes. A removed member is
+    /// disconnected, so the other voters must be able to agree without it.
     ///
     /// # Errors
-    /// The other voters could not agree alone.
+    /// The other voters have no active majority.
     pub fn remove_voter(
         &mut self,
         now: Instant,
@@ -118,7 +118,7 @@ impl VoterManager {
         self.progress.get(&voter).is_some_and(|progress| progress.recently_active)
     }
 
-    /// Returns the next change, if one is due. The consensus refuses two at a time.
+    /// Returns the next change, if one is due. Consensus allows only one change at a time.
     pub fn next_step(
         &mut self,
         now: Instant,
@@ -154,9 +154,9 @@ impl VoterManager {
             .or_else(|| self.nominate(now, cluster, reports, missing))
     }
 
-    /// Returns one more voter that must go with `leaving`, if an even number would stay otherwise. Of two voters, the
-    /// loss of either ends the quorum. A sole voter is only one machine that must not be lost. A voter that is away goes
-    /// first.
+    /// Returns a second voter to remove with `leaving`, if an even number of voters would remain.
+    /// With two voters, the loss of either ends the quorum, whereas a single voter is only one
+    /// machine that must not fail. A voter that is inactive or in maintenance is removed first.
     fn surplus_voter(&self, cluster: &ClusterState, leaving: VoterId) -> Option<VoterId> {
         let voters = &cluster.voters().voters;
         let staying = voters.keys().copied().filter(|voter| *voter != leaving);
@@ -219,7 +219,8 @@ impl VoterManager {
         fresh.next().map(|(voter, node)| VoterStep::AddLearner(voter, node))
     }
 
-    /// Chooses one more member, from a zone with the fewest voters, and a witness before others.
+    /// Chooses one more member to become a voter. It comes from a zone with the fewest voters, and
+    /// a witness is preferred.
     fn nominate(
         &self,
         now: Instant,
@@ -249,7 +250,7 @@ impl VoterManager {
         free.min_by_key(rank).map(VoterStep::Nominate)
     }
 
-    /// Returns members that can vote: their reports are fresh, and no operator removes them.
+    /// Returns the members that could vote: their reports are fresh, and they are not leaving.
     fn candidates<'a>(
         &'a self,
         now: Instant,

@@ -1,4 +1,5 @@
-//! Weights in the load balancers of a group: whether they can give a release a share of the users, and whether they do.
+//! Checks the weights in a group's load balancers: whether they can send a canary its share of the
+//! traffic, and whether they do.
 
 use crate::agent::balancer::{AgentCheckState, BackendServer, NGINX_ALGORITHM_PREFIX, Weighting};
 use crate::cluster::ClusterState;
@@ -11,7 +12,8 @@ use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
 
 impl HealthReports {
-    /// Returns why a new release cannot get the shares of the users in the group's policy, with the remedy.
+    /// Returns why a new release cannot get the traffic shares that the group's policy names, with
+    /// the fix.
     pub fn traffic_share_blocker(
         &self,
         now: Instant,
@@ -80,7 +82,8 @@ impl HealthReports {
     }
 }
 
-/// Returns the change in the balancer's configuration without which a server cannot get an exact weight.
+/// Returns the change in the balancer's configuration without which a server cannot get an exact
+/// weight.
 fn needed_change(name: &ServerName, server: &BackendServer) -> Option<String> {
     match (&server.weighting, server.agent) {
         (Weighting::Ignored { algorithm }, _) if algorithm.is_empty() => {

@@ -1,11 +1,14 @@
-//! Decisions of `baton follow`: which push or release is deployed next, and which result is reported (rule Follow of
-//! `docs/safety.md`).
+//! Decision logic of `baton follow`: which push or release is deployed next, and which result is
+//! reported (rule Follow of `docs/safety.md`). A *follower* watches a *source*, which is a git
+//! branch or the releases on GitHub. A *target* is one push or release.
 //!
-//! A *check* begins with the group's past rollouts. The driver then asks [`Follower::next`] for one step after the other, and
-//! adds to the [`FollowFacts`] what a step asks for. So a source, which may limit its requests, is read only when its answer matters.
+//! A *check* starts with the group's past rollouts. The driver then calls [`Follower::next`]
+//! repeatedly, and adds to the [`FollowFacts`] whatever a step asks for. So the source, which may
+//! be rate-limited, is read only when its response matters.
 //!
-//! A follower stores nothing. After a restart, the past rollouts tell it what was deployed. It returns to an earlier release only if
-//! it has seen the source move there. Otherwise it would undo a person's rollback, or fight with the follower of another branch.
+//! A follower stores nothing. After a restart, it learns from the past rollouts what was deployed.
+//! It returns to an earlier release only if it has seen the source move there. Otherwise it would
+//! undo an admin's rollback, or fight with the follower of another branch.
 
 mod attempt;
 mod target;
@@ -21,10 +24,11 @@ use baton_base::time::Instant;
 pub use attempt::{Attempt, AttemptOutcome, KnownRelease, ReleaseChoice};
 pub use target::{DeploymentStatus, FollowTarget, PastPhase, RolloutSummary, TargetReport};
 
-/// Shortest pause between two checks, however many webhooks arrive. Also the pause while a rollout is under way.
+/// Minimum interval between two checks, however many webhooks arrive. Also the poll interval during
+/// a rollout.
 pub const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(2);
 
-/// Longest pause between two attempts to deploy a push or a release that is refused.
+/// Maximum delay between two attempts to deploy a rejected target.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// Facts that one check has collected so far.
@@ -34,7 +38,8 @@ pub struct FollowFacts {
     pub past: Vec<RolloutSummary>,
     /// Latest push or release, after [`FollowStep::ReadSource`].
     pub latest: Option<FollowTarget>,
-    /// Last rollouts of the group that goes first, the latest first, after [`FollowStep::ReadPredecessor`].
+    /// Last rollouts of the group that gets each target first, the latest first. Set after
+    /// [`FollowStep::ReadPredecessor`].
     pub past_of_predecessor: Option<Vec<RolloutSummary>>,
 }
 
@@ -55,7 +60,7 @@ impl FollowFacts {
 pub enum FollowStep {
     /// A rollout is under way, so only the mesh has news. Check again after [`CHECK_INTERVAL_MIN`].
     AwaitRollout {
-        /// Reason to wait, if a person has to act.
+        /// Reason to wait, if an admin has to act.
         reason: Option<String>,
     },
     /// The deployment that was under way is over. Report its result, if it has had a rollout.
@@ -75,7 +80,7 @@ pub enum FollowStep {
     Deploy(FollowTarget),
 }
 
-/// Last refusal of a target.
+/// Last rejection of a target.
 #[derive(Debug)]
 struct Rejection {
     target: FollowTarget,
@@ -98,11 +103,11 @@ pub struct Follower {
     group: GroupName,
     /// Group that gets each target first.
     predecessor: Option<GroupName>,
-    /// Target that the source has named last.
+    /// Target that the source returned at the last read.
     latest: Option<FollowTarget>,
     /// Last rollout of the group when the source was read.
     read_after: RolloutId,
-    /// Move of the source to `latest`, until that target has its result.
+    /// Change of the source to `latest`. Cleared when that target has a result.
     source_change: Option<SourceChange>,
     /// Attempt whose target is being deployed, by this server or another one.
     in_progress: Option<Attempt>,
@@ -112,7 +117,8 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// Creates a follower that deploys to `group`. With `after`, it deploys a target only when that group runs it.
+    /// Creates a follower that deploys to `group`. With `after`, it deploys a target only when that
+    /// group runs it.
     pub fn new(group: GroupName, after: Option<GroupName>) -> Self {
         Self {
             group,
@@ -131,9 +137,10 @@ impl Follower {
         if let Some(open) = facts.past.iter().find(|rollout| rollout.is_open()) {
             return FollowStep::AwaitRollout { reason: self.wait_reason(open) };
         }
-        // The result comes before the source is read, so that it is reported even if the source cannot be reached.
+        // The result comes before the source is read, so that it is reported even if the source
+        // cannot be reached.
         if let Some(Attempt { target, after, .. }) = self.in_progress.take() {
-            // A later rollout does not change how this one has ended.
+            // A later rollout does not change the result of this attempt.
             let position = facts.past.iter().position(|it| it.id > after && it.is_for(&target));
             let past = position.and_then(|at| facts.past.get(at..));
             return FollowStep::Conclude(past.and_then(|past| self.record_result(&target, past)));
@@ -174,7 +181,8 @@ impl Follower {
         }
     }
 
-    /// Begins an attempt, and forgets the last refusal. In a freeze window, the driver begins none.
+    /// Starts an attempt, and forgets the last rejection. The driver starts no attempt during a
+    /// freeze window.
     pub fn begin_attempt(&mut self, target: FollowTarget, facts: &FollowFacts) -> Attempt {
         let last = self.rejection.take().filter(|it| it.target == target);
         let completed = facts.past.iter().filter(|it| it.phase == PastPhase::Done);
@@ -189,7 +197,7 @@ impl Follower {
         }
     }
 
-    /// Ends an attempt. Returns a report for the first of several refusals in a row.
+    /// Finishes an attempt. Of several rejections in a row, only the first returns a report.
     pub fn end_attempt(
         &mut self,
         now: Instant,
@@ -206,14 +214,15 @@ impl Follower {
             verdict: DeploymentStatus::Error,
             description: reason.clone(),
         });
-        // A build that fails after a long time must not run all the time.
+        // Wait at least as long as the attempt took, so that a slow build that fails does not run
+        // all the time.
         let pause = last.map_or(CHECK_INTERVAL_MIN, |last| last * 2).max(took).min(RETRY_DELAY_MAX);
         self.rejection =
             Some(Rejection { target, reason, backoff: pause, retry_at: now.after(pause) });
         report
     }
 
-    /// Returns the target that the source has named last.
+    /// Returns the target that the source returned at the last read.
     pub fn latest(&self) -> Option<&FollowTarget> {
         self.latest.as_ref()
     }
@@ -227,15 +236,16 @@ impl Follower {
         self.rejection.as_ref().filter(is_open).map(|it| format!("{}: {}", it.target, it.reason))
     }
 
-    /// Returns whether the source has moved back to a target that the group has left, as by a force push, and no rollout has
-    /// followed that move yet.
+    /// Returns whether the source has moved back to a target that the group has left, as by a force
+    /// push, and no rollout has followed that move yet.
     fn has_moved_back(&self, target: &FollowTarget, past: &[RolloutSummary]) -> bool {
         let is_unanswered =
             |moved: &SourceChange| !past.iter().any(|it| it.id > moved.after && it.is_for(target));
         self.source_change.as_ref().is_some_and(is_unanswered) && target.was_superseded(past)
     }
 
-    /// Returns whether the result of the latest target is reported. A failed rollout gets another one if it goes on after all.
+    /// Returns whether the result of the latest target has been reported. A failed rollout that
+    /// continues after all gets a second report.
     fn is_reported(&self, past: &[RolloutSummary]) -> bool {
         self.reported.as_ref().is_some_and(|(target, verdict)| {
             Some(target) == self.latest()

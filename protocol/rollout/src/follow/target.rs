@@ -1,28 +1,24 @@
-//! Pushes and releases that are deployed, and their results.
+//! A *target* is a push or a GitHub release that a follower deploys. Its result is derived from the
+//! group's past rollouts.
 
 use core::fmt;
 
 use baton_base::id::{GroupName, RolloutId, Version};
 use baton_release::build;
 
-/// End of the version of a release that had to be made a second time.
+/// Version suffix of a release that had to be created a second time.
 pub(super) const AGAIN_SUFFIX: &str = "-again";
 
 /// Push or release, which is deployed once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FollowTarget {
-    /// Commit at the end of a branch.
-    Push {
-        /// Id of the commit.
-        commit: String,
-    },
+    /// Commit at the tip of a branch.
+    Push { commit: String },
     /// Release on GitHub.
     Release {
-        /// Tag of the release.
         tag: String,
         /// Version that the release has in the mesh.
         version: Version,
-        /// Commit of the tag.
         commit: String,
     },
 }
@@ -45,31 +41,28 @@ pub struct RolloutSummary {
 /// State of a rollout, as far as a follower needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PastPhase {
-    /// The rollout goes on without a person, forward or back.
+    /// The rollout or its rollback proceeds without an admin.
     UnderWay,
-    /// The rollout waits for a person.
+    /// The rollout waits for an admin.
     Paused {
-        /// Whether it has turned back to the previous release.
+        /// Whether it is rolling back to the previous release.
         back: bool,
     },
-    /// The rollout has failed and stands still, so that a correction may replace it.
+    /// The rollout has failed and has stopped, so that a fix may replace it.
     Failed,
     /// Every member got the release.
     Done,
     /// Every member returned to the previous release.
     RolledBack,
-    /// A person stopped the rollout where it was.
+    /// An admin stopped the rollout where it was.
     Aborted,
 }
 
-/// Result of a target, for people and for GitHub.
+/// Result of a target, for users and for GitHub.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TargetReport {
-    /// Push or release that the result belongs to.
     pub target: FollowTarget,
-    /// Kind of the result.
     pub verdict: DeploymentStatus,
-    /// Result in words.
     pub description: String,
 }
 
@@ -80,7 +73,7 @@ pub enum DeploymentStatus {
     Success,
     /// The target was rolled back.
     Failure,
-    /// The target could not be deployed, or the group has left it.
+    /// The target could not be deployed, or the group has moved on from it.
     Error,
 }
 
@@ -112,13 +105,15 @@ impl FollowTarget {
         }
     }
 
-    /// Returns whether all servers of a group run the target. `past` has the group's last rollouts, the latest first.
+    /// Returns whether all servers of a group run the target. `past` has the group's last rollouts,
+    /// the latest first.
     pub(super) fn is_running(&self, past: &[RolloutSummary]) -> bool {
         latest_not_rolled_back(past)
             .is_some_and(|rollout| rollout.phase == PastPhase::Done && rollout.is_for(self))
     }
 
-    /// Returns whether the group has run the target, and has gone on from there. A target from which it has gone back may be bad.
+    /// Returns whether the group ran the target and then moved forward to a new release. A rollback
+    /// does not count, because the target may be bad.
     pub(super) fn was_superseded(&self, past: &[RolloutSummary]) -> bool {
         let is_done = |it: &RolloutSummary| it.phase == PastPhase::Done;
         let position = past.iter().position(|it| is_done(it) && it.is_for(self));
@@ -134,14 +129,15 @@ impl FollowTarget {
         })
     }
 
-    /// Describes why the group does not run the target, if a person has stopped or replaced it.
+    /// Describes why the group does not run the target, if an admin has stopped or replaced it.
     pub fn skip_reason(&self, group: &GroupName, past: &[RolloutSummary]) -> Option<String> {
         let report =
             self.result(group, past).filter(|report| report.verdict == DeploymentStatus::Error)?;
         Some(format!("{self} is not deployed again: {}", report.description))
     }
 
-    /// Returns the result of the target; `None` if it was not deployed yet. `past` has the last rollouts, the latest first.
+    /// Returns the result of the target; `None` if it was not deployed yet. `past` has the last
+    /// rollouts, the latest first.
     pub(super) fn result(
         &self,
         group: &GroupName,
@@ -171,7 +167,6 @@ impl FollowTarget {
     }
 }
 
-/// Returns the latest rollout that was not undone.
 fn latest_not_rolled_back(past: &[RolloutSummary]) -> Option<&RolloutSummary> {
     past.iter().find(|it| it.phase != PastPhase::RolledBack)
 }

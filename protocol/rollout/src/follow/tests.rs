@@ -34,7 +34,7 @@ fn done(commits: &str) -> Vec<RolloutSummary> {
     commits.split_whitespace().map(|commit| rollout(commit, PastPhase::Done)).collect()
 }
 
-/// Returns a follower that has reported the result of the commit at the end of its branch.
+/// Returns a follower that has reported the result of the commit at the tip of its branch.
 fn follower_after_report(facts: &FollowFacts) -> Follower {
     let mut follower = follower();
     assert!(matches!(follower.next(at(0), facts), FollowStep::Report(_)));
@@ -243,7 +243,7 @@ fn a_force_push_to_an_earlier_commit_returns_to_its_release_once() {
         follower.next(at(2), &facts("a", &done("a b a"))),
         FollowStep::Conclude(Some(success))
     );
-    // A person goes to b again.
+    // An admin deploys b again.
     let left = facts("a", &done("b a b a"));
     assert!(
         matches!(follower.next(at(3), &left), FollowStep::Report(it) if it.verdict == DeploymentStatus::Error)

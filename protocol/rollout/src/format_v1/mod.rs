@@ -1,6 +1,7 @@
-//! Data of the first format, that of commit 7cfe56c. The types here are frozen, and convert into the present ones.
+//! Decoders for data in format 1 (commit 7cfe56c). The types here are frozen, and convert into the
+//! current ones.
 //!
-//! The replicated state ([`ClusterStateV1`]) and the journals are converted once, by `baton migrate`.
+//! `baton migrate` converts the replicated state ([`ClusterStateV1`]) and the journals once.
 
 mod state;
 
@@ -14,19 +15,14 @@ use baton_mesh::trust::key::Signature;
 
 pub use state::ClusterStateV1;
 
-/// Reads the journal of a group.
-///
-/// # Errors
-/// The bytes are no journal of the first format.
+/// Decodes a group's journal in format 1.
 pub fn decode_journal(frame: &[u8]) -> Result<Journal, DecodeError> {
     let (installed, step): (Option<ReleaseId>, JournalStep) = codec::decode(frame)?;
     Ok(Journal { installed, step, ..Journal::default() })
 }
 
-/// Reads the file with the header of a release. Its signatures have no credentials, and are dropped.
-///
-/// # Errors
-/// The bytes are no such file.
+/// Decodes the header file of a release. Its signatures are dropped, because they carry no
+/// credentials.
 pub fn decode_unsigned_header(file: &[u8]) -> Result<SignedHeader, DecodeError> {
     codec::decode::<SignedHeaderV1>(file).map(Into::into)
 }

@@ -1,4 +1,4 @@
-//! Replicated state of the first format.
+//! The replicated state in format 1, and its conversion to the current format.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +33,6 @@ use baton_mesh::trust::credential::{Scope, Signer};
 use baton_mesh::trust::token::{KnownVoters, TOKEN_VOTERS_MAX};
 use baton_release::format_v1::HeaderV1;
 
-/// Replicated state of the first format.
 #[derive(Deserialize)]
 pub struct ClusterStateV1 {
     /// Last entry of the log that the state includes.
@@ -52,16 +51,12 @@ pub struct ClusterStateV1 {
 }
 
 impl ClusterStateV1 {
-    /// Reads the state.
-    ///
-    /// # Errors
-    /// The bytes are no state of the first format.
     pub fn decode(frame: &[u8]) -> Result<Self, DecodeError> {
         codec::decode_large(frame)
     }
 
-    /// Returns the nodes from which another member takes the new log: the founder, whose grant has expired from the start, and the
-    /// voters.
+    /// Returns the nodes from which a member accepts the new log: the voters and the founder. The
+    /// founder is the member whose grant expires at time 0.
     pub fn trusted_voters(&self) -> KnownVoters {
         let has_founded =
             |member: &&MemberV1| member.5.grant().is_ok_and(|grant| grant.expires == UnixTime(0));
@@ -70,7 +65,8 @@ impl ClusterStateV1 {
         KnownVoters { as_of: LogIndex(1), nodes: nodes.collect() }
     }
 
-    /// Returns the state with which the founder begins the new log. It signs the releases anew.
+    /// Returns the state with which the founder starts the new log. The releases are signed again
+    /// with `signer`.
     pub fn for_founder(self, signer: &Signer) -> ClusterState {
         let mut cluster = ClusterState::from(self.convert());
         let all = cluster.releases().keys().copied().collect_set();
@@ -78,7 +74,8 @@ impl ClusterStateV1 {
         cluster
     }
 
-    /// Returns the state with which another member runs its services, until the founder's replaces it.
+    /// Returns the state with which any other member runs its services, until the founder's state
+    /// replaces it.
     pub fn for_member(self) -> ClusterState {
         InheritedState { applied: LogIndex(0), ..self.convert() }.into()
     }
@@ -190,7 +187,7 @@ impl GroupV1 {
         let members =
             Arc::new(members.into_iter().map(|(node, it)| (node, it.into())).collect_map());
         let rollouts: Vec<Rollout> = rollouts.into_iter().map(Into::into).collect();
-        // They were in the order of their ids.
+        // Format 1 keeps the completed releases in the order of their ids.
         completed.sort_by_key(|id| {
             let done = rollouts
                 .iter()

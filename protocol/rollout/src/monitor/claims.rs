@@ -1,7 +1,8 @@
-//! Claims: the leader's record of which notifications are sent, so that people get each one once.
+//! Deduplicates notifications, so that admins get each one once.
 //!
-//! Every node with a destination wants to send each event there. It asks the leader first, and the first one may. If that node
-//! fails or dies, the next one may. A new leader knows no claims: a notification may then be sent twice, but is not lost.
+//! Every node that has a destination wants to send each event there. It first sends a *claim* to
+//! the leader, which lets the first node proceed. If that node fails or dies, the next one may
+//! send. A new leader knows no claims, so a notification may be sent twice, but is not lost.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
@@ -13,7 +14,7 @@ use baton_base::time::Instant;
 /// Time limit for one attempt to send a notification.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time for which a node has a notification to itself.
+/// Time for which a claim gives one node the exclusive right to send.
 const CLAIM_TTL: Duration = SEND_TIMEOUT.saturating_add(Duration::from_secs(5));
 
 /// Number of notifications that the leader remembers.
@@ -24,8 +25,8 @@ const CLAIMS_MAX: usize = 4_096;
 pub struct NotificationId([u8; 32]);
 
 impl NotificationId {
-    /// Returns the id of an event for a destination. A node that does not know the destination cannot compute the id, and so
-    /// cannot keep others from sending.
+    /// Returns the id of an event for a destination. A node that does not know the destination
+    /// cannot compute the id, and so cannot keep others from sending.
     pub fn new(destination: &str, event_key: &str) -> Self {
         let secret = blake3::derive_key("baton 2026-12 notifications", destination.as_bytes());
         Self(*blake3::keyed_hash(&secret, event_key.as_bytes()).as_bytes())
@@ -43,12 +44,12 @@ pub enum NotificationClaim {
     Failed(NotificationId),
 }
 
-/// Answer of the leader.
+/// The leader's response to a [`NotificationClaim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClaimResponse {
     /// The node may send the notification.
     Send,
-    /// The node is to ask again.
+    /// The node must claim again later.
     Wait,
     /// The notification has been sent.
     Done,
@@ -68,7 +69,6 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// Records a claim, and answers it.
     pub fn handle(&mut self, now: Instant, claim: NotificationClaim) -> ClaimResponse {
         let (NotificationClaim::Wanted(id)
         | NotificationClaim::Sent(id)

@@ -1,4 +1,4 @@
-//! Events: changes of the mesh that people and their tools want to hear about.
+//! Events: the changes in the mesh that admins and their tools are notified of.
 
 use core::fmt;
 
@@ -32,7 +32,8 @@ pub struct MonitorEvent {
 }
 
 impl MonitorEvent {
-    /// Creates an event. `occasion` tells it from the other events of its kind.
+    /// `occasion` distinguishes the event from other events of its kind, and becomes part of its
+    /// key.
     pub fn new(kind: EventKind, occasion: &str, at: UnixTime, summary: String) -> Self {
         let key = format!("{kind}/{occasion}");
         let (detail, group, rollout, version, server) = Default::default();
@@ -104,7 +105,7 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// All kinds that the mesh causes.
+    /// All kinds except `Test`.
     pub const ALL: [Self; 27] = [
         Self::RolloutStarted,
         Self::RolloutAdvanced,
@@ -135,7 +136,7 @@ impl EventKind {
         Self::ProblemEnded,
     ];
 
-    /// Returns whether a person should act.
+    /// Returns whether an admin should act.
     pub fn needs_attention(self) -> bool {
         use EventKind::*;
         matches!(
@@ -155,7 +156,8 @@ impl EventKind {
         )
     }
 
-    /// Returns whether people are notified unless they choose otherwise: of trouble, and of its beginning and end.
+    /// Returns whether admins are notified by default: of events that need attention, and of the
+    /// start and end of what causes them.
     pub fn notifies_by_default(self) -> bool {
         use EventKind::*;
         self.needs_attention()

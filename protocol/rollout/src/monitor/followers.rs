@@ -1,4 +1,5 @@
-//! Rule for when a follower counts as lost, and when people have shown that they do without it.
+//! Decides when a follower (a server that runs `baton follow`) counts as lost. The loss is
+//! forgotten once someone deploys without it.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,7 @@ pub enum FollowerPresence {
     Lost(Option<String>),
 }
 
-/// Present facts about a follower's server and group.
+/// Current facts about a follower's server and group.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FollowerObservation<'a> {
     /// Whether the server is still in the mesh.
@@ -28,7 +29,8 @@ pub struct FollowerObservation<'a> {
 }
 
 impl FollowerPresence {
-    /// Returns the next state, or `None` if the follower was removed on purpose, or someone has deployed without it.
+    /// Returns the next state, or `None` if the follower was removed on purpose, or someone has
+    /// deployed without it.
     pub fn next(&self, observation: FollowerObservation<'_>) -> Option<Self> {
         match self {
             Self::Lost(version) => {

@@ -1,4 +1,4 @@
-//! Events of services: crashes, alarms, and trouble with certificates.
+//! Events about the health of services: crashes, alarms, and certificate problems.
 
 use super::event::{EventKind, MonitorEvent};
 use crate::cluster::ClusterState;

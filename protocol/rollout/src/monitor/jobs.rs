@@ -1,4 +1,4 @@
-//! Events of jobs: every run that has not succeeded.
+//! Events about scheduled jobs: one for every run that has not succeeded.
 
 use super::event::{EventKind, MonitorEvent};
 use crate::cluster::ClusterState;

@@ -1,10 +1,14 @@
-//! Monitoring: which changes of the mesh people are told about, and which node tells them.
+//! Monitoring: which changes in the mesh are reported to admins, and which node sends each
+//! notification.
 //!
-//! Nothing here influences the mesh. Each node finds the events by itself, from its copy of the log.
+//! Nothing here influences the mesh. Each node derives the events from its own copy of the log.
 //!
-//! * [`event`]: events and their kinds; [`observer`]: finds them, by `rollouts`, `servers`, `health` and `jobs`
-//! * [`problems`]: which changes in the list of problems have lasted; [`visits`]: when a site is asked; [`followers`]: when one is lost
-//! * [`claims`]: lets one node send a notification, although many have the same destination
+//! - [`event`] defines the events.
+//! - [`observer`] detects them, with `rollouts`, `servers`, `health` and `jobs`.
+//! - [`problems`] debounces changes in the list of problems.
+//! - [`visits`] schedules the requests that check a site.
+//! - [`followers`] decides when a follower counts as lost.
+//! - [`claims`] lets only one node send a notification, although many have the same destination.
 
 pub mod claims;
 pub mod event;

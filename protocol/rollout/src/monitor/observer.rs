@@ -1,6 +1,7 @@
-//! Observer: finds events by comparing the mesh with what it saw last.
+//! The observer detects events by comparing the cluster state with what it saw last.
 //!
-//! The daemon stores its observer, so that changes during a restart become events afterwards.
+//! The daemon persists its observer, so that changes during a restart still become events
+//! afterwards.
 
 use core::time::Duration;
 
@@ -14,25 +15,24 @@ use crate::cluster::ClusterState;
 use baton_base::id::{LogIndex, NodeId};
 use baton_base::time::UnixTime;
 
-/// Member that does not answer the leader.
+/// Member that does not respond to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberOutage {
-    /// Silent member.
     pub node: NodeId,
-    /// Number that is the same for as long as this silence lasts under this leader.
+    /// Id of the outage. It stays the same for as long as the outage lasts under this leader.
     pub occasion: u64,
-    /// Length of the silence.
+    /// How long the member has been unreachable.
     pub length: Duration,
 }
 
-/// Knowledge of a node about which members answer.
+/// What a node knows about which members are reachable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberReachability {
-    /// The leader has named the silent members.
+    /// The leader has reported these members as unreachable.
     Known(Vec<MemberOutage>),
-    /// No leader answers.
+    /// No leader responds.
     NoLeader {
-        /// Time since the last answer.
+        /// Time since the last response.
         duration: Duration,
         /// Voters to which this node has no connection.
         missing: Vec<NodeId>,
@@ -48,7 +48,7 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Creates an observer for which the present state is no news.
+    /// Creates an observer that reports no events for the current state.
     pub fn new(cluster: &ClusterState, now: UnixTime) -> Self {
         let (applied, rollouts, servers) = Default::default();
         let mut observer = Self { applied, rollouts, servers };
@@ -59,7 +59,8 @@ impl Observer {
     /// Returns the events since the last call, as far as the log shows them.
     pub fn observe_log(&mut self, cluster: &ClusterState, now: UnixTime) -> Vec<MonitorEvent> {
         let mut events = Vec::new();
-        // After a restart, a node may have less of the log than it had seen. That state is not news either.
+        // After a restart, a node may have less of the log than it has already seen. That older
+        // state must produce no events.
         if cluster.applied() > self.applied {
             events.extend(jobs::observe(cluster, self.applied));
             events.extend(health::observe(cluster, self.applied));
@@ -72,7 +73,8 @@ impl Observer {
         events
     }
 
-    /// Returns the events about servers that fall silent or answer again. `this` is the observing node.
+    /// Returns the events about servers that have become unreachable, or reachable again. `this` is
+    /// the observing node.
     pub fn observe_reachability(
         &mut self,
         (cluster, this): (&ClusterState, NodeId),

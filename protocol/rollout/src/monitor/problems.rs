@@ -1,4 +1,5 @@
-//! Course of problems: since when each exists, and which beginnings and ends have lasted long enough to tell people.
+//! Tracks since when each problem exists, and debounces notifications: the start or end of a
+//! problem is reported only after it has lasted.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use baton_base::time::UnixTime;
 
-/// Seconds after which a second sighting confirms a problem.
+/// Seconds after which a problem that is still present counts as confirmed.
 pub const CONFIRM_DELAY: u64 = 8;
 
-/// Seconds for which a problem, or its absence, must last before people are notified.
+/// Seconds for which a problem, or its absence, must last before admins are notified.
 const NOTIFY_DELAY: u64 = 28;
 
-/// Problems that are tracked. Further ones have no beginning, and cause no notification.
+/// Maximum number of tracked problems. Any others have no start time, and cause no notification.
 const TRACKED_MAX: usize = 256;
 
 /// Problems of the mesh, by their ids.
@@ -35,7 +36,7 @@ enum ProblemState {
     Gone(UnixTime),
 }
 
-/// Lasting changes of the list. Each problem comes with its beginning.
+/// Changes that have lasted long enough to report. Each problem comes with its start time.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ProblemChanges<P> {
     /// Problems that have lasted.
@@ -51,8 +52,8 @@ impl<P> Default for ProblemTracker<P> {
 }
 
 impl<P: Clone> ProblemTracker<P> {
-    /// Takes the problems of one look at the mesh. A problem neither begins nor ends while it `is_obscured`, as on a server that
-    /// does not answer.
+    /// Records the problems that one poll of the mesh has found. A problem neither starts nor ends
+    /// while it `is_obscured`, for example because its server is unreachable.
     pub fn observe(
         &mut self,
         now: UnixTime,
@@ -96,25 +97,27 @@ impl<P: Clone> ProblemTracker<P> {
         self.0.get(id).map(|tracked| tracked.since)
     }
 
-    /// Returns whether a second look has found a problem again.
+    /// Returns whether a later poll has found the problem again.
     pub fn is_confirmed(&self, id: &str) -> bool {
         self.0.get(id).is_some_and(|tracked| tracked.stage != ProblemState::Sighted)
     }
 }
 
-/// Status with which a site usually answers under one release.
+/// HTTP status with which a site usually responds under one release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsualStatus(pub Option<u16>);
 
 impl UsualStatus {
-    /// Learns of an answer: the first one is the usual one, until one works.
+    /// Records a response. A status below 400 always becomes the usual one, and a 4xx only if there
+    /// is none yet.
     pub fn observe(&mut self, status: u16) {
         if status < 400 || (status < 500 && self.0.is_none()) {
             self.0 = Some(status);
         }
     }
 
-    /// Returns whether an answer turns users away who should get in. A service may well refuse a bare address, but not its domain.
+    /// Returns whether a response turns away visitors who should get in. A service may well reject
+    /// a request for a bare IP address, but not for its domain.
     pub fn is_rejection(self, status: u16, is_for_domain: bool) -> bool {
         match status {
             401 | 429 => false,
@@ -129,7 +132,8 @@ impl UsualStatus {
 mod tests {
     use super::*;
 
-    /// Looks every 10 s: `x` finds the problem, `.` does not, and `?` cannot. Returns `B` for a beginning, and `E` for an end.
+    /// Polls every 10 s: `x` finds the problem, `.` does not, and `?` cannot tell. Returns `B` for
+    /// a start, and `E` for an end.
     fn notifications(polls: &str) -> String {
         let mut tracker = ProblemTracker::default();
         let poll = |(sign, at): (char, u64)| {

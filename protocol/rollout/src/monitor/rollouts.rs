@@ -1,4 +1,5 @@
-//! Events of rollouts.
+//! Events about rollouts: their start, progress and end, and reminders while one waits for an
+//! admin.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use crate::cluster::rollout::{Rollout, RolloutPhase};
 use baton_base::id::{GroupName, ReleaseId, RolloutId};
 use baton_base::time::UnixTime;
 
-/// Seconds after which people are reminded of a rollout that waits, and between further reminders.
+/// Seconds until the first reminder of a waiting rollout, and between further reminders.
 const FIRST_REMINDER_DELAY: u64 = 3_600;
 const REMINDER_INTERVAL: u64 = 24 * 3_600;
 
@@ -28,12 +29,13 @@ struct ObservedRollout {
     wait: Option<Wait>,
 }
 
-/// Pause or blockage of a rollout.
+/// Period in which a rollout is paused or blocked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Wait {
-    /// Text that stays the same during this wait. It leaves out the reason, whose words change often.
+    /// Key that stays the same during this wait. It leaves out the reason, whose text changes
+    /// often.
     state: String,
-    /// Text that tells this wait from the others of the rollout.
+    /// Distinguishes this wait from the rollout's other waits.
     occasion: String,
     since: UnixTime,
     reminders: u64,
@@ -45,7 +47,7 @@ impl ObservedRollouts {
         let mut events = Vec::new();
         for (name, group) in cluster.groups() {
             let seen = self.0.entry(name.clone()).or_default();
-            // Several rollouts may have ended since the last look.
+            // Several rollouts may have ended since the last call.
             for rollout in &group.rollouts {
                 let context = RolloutContext { cluster, group, rollout, now };
                 if rollout.id > seen.id {
@@ -64,7 +66,7 @@ impl ObservedRollouts {
         events
     }
 
-    /// Returns a reminder for each rollout that has waited for long.
+    /// Returns a reminder for each waiting rollout for which one is due.
     pub(super) fn remind(&mut self, cluster: &ClusterState, now: UnixTime) -> Vec<MonitorEvent> {
         let remind = |(name, seen): (&GroupName, &mut ObservedRollout)| {
             let (wait, group) = (seen.wait.as_mut()?, cluster.groups().get(name)?);
@@ -109,7 +111,8 @@ impl ObservedRollout {
         let is_new =
             |candidate: &String| self.wait.as_ref().is_none_or(|wait| wait.state != *candidate);
         if let Some(state) = state.filter(is_new) {
-            // A rollout can be blocked again and again in the same state. Each time, the group has another generation.
+            // A rollout can be blocked again and again in the same state. Each time, the group has
+            // another generation.
             let occasion = match rollout.phase {
                 RolloutPhase::Blocked { .. } => format!("{state}/{}", context.group.generation),
                 _ => state.clone(),
@@ -193,7 +196,7 @@ impl RolloutContext<'_> {
         MonitorEvent { detail, ..self.event(EventKind::RolloutWaiting, occasion, message) }
     }
 
-    /// Creates an event. `message` complete the sentence "The rollout of v2".
+    /// Creates an event. `message` completes the sentence "The rollout of v2".
     fn event(self, kind: EventKind, occasion: &str, message: &str) -> MonitorEvent {
         let Rollout { id, group, release, restart, .. } = self.rollout;
         let version = self.version(*release);

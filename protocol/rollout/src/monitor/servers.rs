@@ -1,4 +1,4 @@
-//! Events of servers: membership, maintenance and silence.
+//! Events about servers: membership, maintenance and reachability.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{MaintenanceId, NodeId};
 use baton_base::time::UnixTime;
 
-/// Least silence after which a server in maintenance is lost. A reboot is no news, unless it never ends.
+/// Minimum outage after which a server in maintenance counts as lost. A reboot is expected, unless
+/// it never ends.
 const MAINTENANCE_LOST_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// Servers, as they were seen last.
@@ -21,7 +22,7 @@ const MAINTENANCE_LOST_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 pub(super) struct ObservedServers {
     members: BTreeSet<NodeId>,
     maintenance: BTreeMap<MaintenanceId, ObservedMaintenance>,
-    /// Lost servers, each with the occasion of its silence.
+    /// Lost servers, each with the id of its outage.
     lost: BTreeMap<NodeId, u64>,
     is_leaderless: bool,
 }
@@ -32,7 +33,7 @@ struct ObservedMaintenance {
     has_failed: bool,
 }
 
-/// Creates an event about a server. `message` follow its name.
+/// Creates an event about a server. `message` follows the server's name.
 fn server_event(
     (cluster, node): (&ClusterState, NodeId),
     (kind, occasion): (EventKind, u64),
@@ -113,7 +114,8 @@ impl ObservedServers {
         now: UnixTime,
     ) -> Vec<MonitorEvent> {
         let mut events = Vec::new();
-        // A new leader counts every silence from its election. So a lost server stays lost, however short its silence seems.
+        // A new leader measures every outage from its election. So a lost server stays lost,
+        // however short its outage seems.
         let still = outages.iter().map(|it| it.node).collect_set();
         self.lost.retain(|node, occasion| {
             let back = (EventKind::ServerBack, *occasion);

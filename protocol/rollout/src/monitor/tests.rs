@@ -1,4 +1,4 @@
-//! Events that an observer finds.
+//! Tests of the events that an observer detects.
 
 use core::time::Duration;
 

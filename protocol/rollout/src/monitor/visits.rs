@@ -1,13 +1,15 @@
-//! Schedule of the regular visits of a real site.
+//! Schedules the periodic visits of a live site. A *visit* requests the site's pages through the
+//! group's balancers.
 
 use core::time::Duration;
 
-/// Pause between two visits: of a site that works, of one that has just failed, and of one that has failed often.
+/// Intervals between two visits: for a site that works, for a site that has just failed, and for a
+/// site that has failed often.
 const VISIT_INTERVAL: Duration = Duration::from_secs(55);
 const RETRY_INTERVAL: Duration = Duration::from_secs(7);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(25);
 
-/// Visits in a row without a good answer that follow each other quickly.
+/// Number of unsuccessful visits in a row after which the quick retries stop.
 const RETRIES_MAX: u32 = 12;
 
 /// Outcome of a visit through all balancers of a group.
@@ -27,12 +29,12 @@ pub enum SiteVisitOutcome {
 pub struct VisitStreak(SiteVisitOutcome, u32);
 
 impl VisitStreak {
-    /// Adds a visit.
     pub fn observe(&mut self, outcome: SiteVisitOutcome) {
         *self = Self(outcome, if self.0 == outcome { self.1.saturating_add(1) } else { 1 });
     }
 
-    /// Returns the pause before the next visit. It is short while a person waits, and none while a balancer's daemon may be starting.
+    /// Returns the delay before the next visit. It is short while an admin waits for the result,
+    /// and zero while a balancer's daemon may still be starting.
     pub fn next_delay(self, is_awaited: bool) -> Duration {
         match self {
             Self(SiteVisitOutcome::Unanswered, ..RETRIES_MAX) => Duration::ZERO,

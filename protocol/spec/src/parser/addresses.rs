@@ -1,12 +1,12 @@
-//! Addresses of probes and drains, which may contain variables.
+//! Validates the addresses of probes and drains, which may contain variables.
 
 use core::net::SocketAddr;
 use core::num::NonZeroU16;
 
 use super::SpecError;
 
-/// Checks the address of a probe. Its path also goes into the HAProxy configuration, where a line break, a space, a
-/// quote, a backslash or a # would end it.
+/// Checks the address of a probe. Its path also goes into the HAProxy configuration, where a line
+/// break, a space, a quote, a backslash or a # would end it.
 pub(super) fn check_http(address: &str, has_tls: bool) -> Result<(), SpecError> {
     let wanted =
         "a URI that starts with http:// or https://, without spaces, line breaks, quotes, \\ and #";
@@ -31,7 +31,8 @@ fn port_after_host(address: &str) -> Option<&str> {
     address.rsplit(']').next()?.split_once(':').map(|(_, port)| port)
 }
 
-/// Refuses a port that is no number. The nodes check a variable when they have filled it in.
+/// Rejects a port that is not a number. A variable is checked later, when a node has substituted
+/// it.
 pub(super) fn check_port(
     key: &'static str,
     address: &str,
@@ -55,8 +56,8 @@ pub(super) fn check_host_port(key: &'static str, value: String) -> Result<String
     Err(SpecError::InvalidValue { key, value, wanted: "host:port" })
 }
 
-/// Checks the address at which connections are counted. The kernel counts them by address, not by host name. Variables
-/// are checked after they are filled in.
+/// Checks the address at which connections are counted. The kernel counts them by address, not by
+/// host name. Variables are checked after they are filled in.
 pub(super) fn check_ip_port(value: String) -> Result<String, SpecError> {
     let has_variable = |text: &str| text.contains("${");
     let fits = match value.rsplit_once(':') {

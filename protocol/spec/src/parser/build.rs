@@ -1,4 +1,4 @@
-//! Section `[build]`: a command, or a Dockerfile.
+//! The `[build]` section of `baton.toml`: either a command or a Dockerfile.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,25 +13,23 @@ use baton_base::path::SafePath;
 /// Time that a build may take by default.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// Build that makes the files of a release from those of a project.
+/// How the files of a release are built from the sources of a project.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BuildSpec {
-    /// Steps of the build.
     pub recipe: BuildRecipe,
     /// Time that the build may take. After that it is killed.
     pub timeout: Duration,
-    /// Packages of the system that the server which builds needs.
+    /// System packages that the building server needs.
     pub packages: BTreeSet<String>,
-    /// Number of directories above that of the file at which the project begins, as in a workspace.
+    /// Number of directory levels from `baton.toml` up to the project's root, as in a workspace.
     pub root: usize,
 }
 
-/// Steps of a build.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BuildRecipe {
-    /// A program changes the files.
+    /// A command builds the files.
     Command {
-        /// Program and its arguments.
+        /// Executable and its arguments.
         command: Vec<String>,
         /// Directory to release; `None` for all files.
         output: Option<SafePath>,
@@ -42,12 +40,13 @@ pub enum BuildRecipe {
     Image(ImageRecipe),
 }
 
-/// Installation of a project's dependencies. It sees only some files, so its result holds for as long as these stay the same.
+/// Step that installs a project's dependencies. It sees only the files in `from`, so its result can
+/// be reused until they change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallStep {
-    /// Program and its arguments.
+    /// Executable and its arguments.
     pub command: Vec<String>,
-    /// Files and directories that the program gets, as far as the project has them.
+    /// Files and directories that the command gets, if the project has them.
     pub from: BTreeSet<SafePath>,
 }
 
@@ -60,7 +59,7 @@ pub struct ImageRecipe {
     pub context: Option<SafePath>,
     /// Stage to build; `None` for the last one.
     pub target: Option<String>,
-    /// Values for `ARG`. `None` stands for that of the group's variable.
+    /// Values for `ARG`. `None` means the value of the group's variable with that name.
     pub args: BTreeMap<String, Option<String>>,
 }
 

@@ -1,4 +1,5 @@
-//! Checks of a service definition, whether it comes from a file or from the manifest of another node.
+//! Validates a service definition, whether it comes from a file or from the manifest of another
+//! node.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,11 +16,8 @@ use baton_base::limits::{
 use baton_base::path::SafePath;
 
 impl ServiceSpec {
-    /// Refuses values that a node could not use, or that would harm it. This check is separate from parsing, because a
-    /// definition may come from the manifest of another node.
-    ///
-    /// # Errors
-    /// A duration is too long, or an address is not a URI.
+    /// Rejects values that a node could not use, or that would harm it. This check is separate from
+    /// parsing, because a definition may come from the manifest of another node.
     pub fn check(&self) -> Result<(), SpecError> {
         let durations = [
             ("run.stop_timeout", self.run.stop_timeout),
@@ -94,7 +92,7 @@ impl ServiceSpec {
             let problem = if !names.insert(&title.name) {
                 "another job has this name"
             } else if title.name.as_str().contains('.') {
-                // In the name of the job's unit, a dot ends the name of the group.
+                // In the name of the job's systemd unit, a dot ends the name of the group.
                 "a job's name has no dot: write - or _ instead"
             } else if command.first().is_none_or(String::is_empty) {
                 "command: name a program, such as [\"bin/report\"]"
@@ -112,7 +110,7 @@ impl ServiceSpec {
     }
 
     fn check_writable(&self) -> Result<(), SpecError> {
-        // The paths become part of units, whose syntax gives most other characters a meaning.
+        // The paths are written into systemd units, where most other characters are special.
         let is_plain =
             |character: char| character.is_ascii_alphanumeric() || "/._-+@".contains(character);
         for (position, path) in self.writable.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Reasons why a `baton.toml` is refused.
+//! Errors from parsing and validating `baton.toml`.
 
 use super::MINIMAL_FILE;
 use crate::container::ContainerError;
@@ -9,16 +9,14 @@ use crate::template::TemplateError;
 use baton_base::id::{IdError, WorkerName};
 use baton_base::limits::{JOBS_MAX, SERVICE_FILE_BYTES_MAX, TASKS_MAX, WORKERS_MAX};
 
-/// Why a `baton.toml` is refused or cannot be filled in.
+/// Why a `baton.toml` is rejected, or why its variables cannot be substituted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
-    /// The file is too large.
     #[error("{0} bytes: at most {SERVICE_FILE_BYTES_MAX} are read")]
     TooLarge(usize),
     /// The file is not TOML, or a value has the wrong type.
     #[error("{0}")]
     Toml(String),
-    /// The file has an unknown key.
     #[error(transparent)]
     UnknownKey(Box<UnknownKey>),
     /// `service` is not a valid name.
@@ -29,7 +27,6 @@ pub enum SpecError {
     Duration {
         /// Key of the value, such as `ready.interval`.
         key: &'static str,
-        /// Parsing error.
         error: DurationError,
     },
     /// A duration is zero but must not be.
@@ -38,7 +35,7 @@ pub enum SpecError {
     /// A duration is too long for a timer.
     #[error("{0}: must be at most 365d")]
     TooLong(&'static str),
-    /// `run.command` names no program.
+    /// `run.command` is empty.
     #[error("run.command: name a program, such as [\"bin/web\", \"--port\", \"8080\"]")]
     NoCommand,
     /// A required section is missing.
@@ -46,35 +43,25 @@ pub enum SpecError {
         "the section [{0}] is missing, and the service cannot be run without it. A minimal file:\n\n{MINIMAL_FILE}"
     )]
     NoSection(&'static str),
-    /// The file must have exactly one of the three probes.
+    /// `[ready]` must have exactly one probe.
     #[error(
         "ready: give exactly one of http, tcp, grpc and command, by which the service proves that it is ready"
     )]
     OneProbe,
-    /// The details of a probe by HTTP are refused.
     #[error(transparent)]
     HttpProbe(#[from] HttpProbeError),
-    /// A release of files has a section that needs a process.
+    /// A files-only release has a section that needs a process.
     #[error("[files] is for releases without a process of their own: remove it, or {0}")]
     NoProcess(&'static str),
-    /// A probe or a drain cannot use the address.
+    /// The value of a key is invalid. `wanted` describes a valid one.
     #[error("{key}: \"{value}\" is not {wanted}")]
-    InvalidValue {
-        /// Key of the address.
-        key: &'static str,
-        /// Value of the key.
-        value: String,
-        /// Description of a valid value.
-        wanted: &'static str,
-    },
-    /// The port in the address of a probe is no port.
+    InvalidValue { key: &'static str, value: String, wanted: &'static str },
+    /// The port in the address of a probe is not a valid number.
     #[error(
         "{key}: the port \"{port}\" in {address} is not a number from 1 to 65535. For the group's port, write ${{port}}"
     )]
     Port {
-        /// Key of the address.
         key: &'static str,
-        /// Value of the key.
         address: String,
         /// Text in the place of the port.
         port: String,
@@ -84,26 +71,21 @@ pub enum SpecError {
         "run.stop_signal: \"{0}\" is not a signal: write TERM, INT, QUIT, HUP, USR1, USR2, KILL, WINCH or a number from 1 to 64"
     )]
     Signal(String),
-    /// A task is not valid.
     #[error("task {name}: {problem}")]
     Task {
         /// Name of the task, as written.
         name: String,
-        /// Description of the problem.
         problem: String,
     },
-    /// A job is not valid.
     #[error("job {name}: {problem}")]
     Job {
         /// Name of the job, as written.
         name: String,
-        /// Description of the problem.
         problem: String,
     },
-    /// There are too many jobs.
     #[error("{0} jobs: at most {JOBS_MAX} are allowed in one release")]
     TooManyJobs(usize),
-    /// `build.command` names no program.
+    /// `build.command` is empty.
     #[error(
         "build.command: name a program, such as [\"make\"]. Or write: dockerfile = \"Dockerfile\""
     )]
@@ -122,29 +104,19 @@ pub enum SpecError {
     /// A path in `assets` is not one inside the release.
     #[error("assets: \"{0}\" is not a directory inside the release, such as public/assets")]
     Assets(String),
-    /// A path in `writable` cannot be one.
+    /// A path in `writable` is invalid.
     #[error("writable: \"{path}\" {problem}")]
-    Writable {
-        /// The path.
-        path: String,
-        /// The fault of the path.
-        problem: &'static str,
-    },
-    /// A value under `[files]` is refused.
+    Writable { path: String, problem: &'static str },
     #[error(transparent)]
     Site(#[from] crate::site::SiteRuleError),
-    /// There are too many tasks.
     #[error("{0} tasks: at most {TASKS_MAX} are allowed in one release")]
     TooManyTasks(usize),
-    /// A worker is not valid.
     #[error(
         "worker {0}: each worker needs a name of its own, and a command such as [\"bin/jobs\"]"
     )]
     Worker(WorkerName),
-    /// There are too many workers.
     #[error("{0} workers: at most {WORKERS_MAX} are allowed in one release")]
     TooManyWorkers(usize),
-    /// The release cannot run in a container.
     #[error(transparent)]
     Container(#[from] ContainerError),
     /// A key of `[container]` would give rights on the server.

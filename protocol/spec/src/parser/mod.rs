@@ -1,7 +1,10 @@
-//! Parser for `baton.toml`, the service definition.
+//! Parser for `baton.toml`. It deserializes the file into `Raw*` types, and then validates and
+//! converts them.
 //!
-//! * `check`, `addresses`: what a definition must satisfy; `error`: why one is refused; `variables`: the values of each node
-//! * `build`: the section of that name; `values`: what people write in more than one way
+//! - `check` and `addresses` validate a definition, and `error` has the errors.
+//! - `variables` substitutes the values of each node.
+//! - `build` parses the `[build]` section.
+//! - `values` normalizes values that users can write in several ways.
 
 mod addresses;
 mod build;
@@ -64,7 +67,7 @@ pub struct ServiceFile {
     pub service: Option<ServiceName>,
     /// Service definition; `None` if the file has none of its sections.
     pub spec: Option<ServiceSpec>,
-    /// Build of the files. Only a command that fetches a repository uses it.
+    /// The `[build]` section. Only a command that fetches a repository uses it.
     pub build: Option<BuildSpec>,
     /// Patterns, as in `.gitignore`, of the paths that stay out of the release.
     pub exclude: Vec<String>,
@@ -73,7 +76,8 @@ pub struct ServiceFile {
 }
 
 impl ServiceFile {
-    /// Returns whether a build puts runtimes into the release. A web server would publish those among files.
+    /// Returns whether a build puts runtimes into the release. A files-only release gets none,
+    /// because the web server would publish them.
     pub fn ships_runtime(&self) -> bool {
         self.runtime.is_shipped() && self.spec.as_ref().is_some_and(|it| !it.is_files)
     }
@@ -198,7 +202,8 @@ struct RawJob {
 /// Time that a task or a run of a job may take by default.
 const TASK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-/// Time that files may take to get ready by default. Nothing has to start, and without a balancer users get their errors meanwhile.
+/// Default time for a files-only release to become ready. It is short because nothing has to start,
+/// and without a balancer visitors see the errors in the meantime.
 const FILES_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Variable that holds the service's port. Balancers are configured with it as well.
@@ -365,7 +370,8 @@ fn parse_jobs(raw: Vec<RawJob>) -> Result<Vec<JobSpec>, SpecError> {
     raw.into_iter().map(parse_job).collect()
 }
 
-/// Parses the path of a directory, which people also write as `./dist/`. The error is the text.
+/// Parses the path of a directory, which users also write as `./dist/`. On failure, returns the
+/// original text.
 fn parse_directory(text: String) -> Result<SafePath, String> {
     let inside = text.strip_prefix("./").unwrap_or(&text).trim_end_matches('/');
     inside.parse().map_err(|_| text)
@@ -437,11 +443,13 @@ fn parse_spec(raw: RawFile) -> Result<ServiceSpec, SpecError> {
         site: site.unwrap_or_default(),
         jobs: parse_jobs(raw.job)?,
     };
-    // Nodes have the same default. It stays in the manifest, so that the same files give the same release as ever.
+    // Nodes apply the same default. It is still written to the manifest, so that the same files
+    // always give the same release.
     if spec.drain.listen.is_none() && !is_files && variables(&spec).contains(PORT_VARIABLE) {
         spec.drain.listen = Some(format!("0.0.0.0:${{{PORT_VARIABLE}}}"));
     }
-    // The values do not matter here: this only finds malformed variables, which no value could fill.
+    // The values do not matter here: this only finds malformed variables, which no value could
+    // fill.
     map_strings(&spec, |text| template::fill(text, |_| Some(String::new())))?;
     spec.check()?;
     Ok(spec)

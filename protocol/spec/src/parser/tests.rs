@@ -1,4 +1,5 @@
-//! Files as people write them, and the words with which wrong ones are refused.
+//! Tests of the `baton.toml` parser: the accepted spellings, and the error messages for invalid
+//! files.
 
 use super::*;
 use crate::template::TemplateError;
@@ -246,7 +247,7 @@ fn files_need_no_probe_and_have_no_process() {
     assert_eq!(parse(&format!("[files]\n{MINIMAL}")), Err(SpecError::NoProcess("[run]")));
 }
 
-/// A mesh of the lowest level must take every release that uses no newer key.
+/// A mesh at the lowest level must accept every release that uses no newer key.
 #[test]
 fn only_newer_keys_raise_the_level_of_a_release() {
     let level = |text: &str| {

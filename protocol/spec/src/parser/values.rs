@@ -1,4 +1,4 @@
-//! Values of `baton.toml` that people write in more than one way.
+//! Deserializers for the values in `baton.toml` that users can write in several ways.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::SpecError;
 use crate::intended::{INTENDED_MAX, IntendedResponses};
 use baton_base::collect::CollectTree as _;
 
-/// Value of a variable. A fraction is none, because `1.10` is not the text `1.1`.
+/// Value of a variable. Floats are rejected, because `1.10` would become the text `1.1`.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "write the value of a variable in quotes, such as \"1.10\"")]
 enum VariableValue {
@@ -36,7 +36,7 @@ pub(super) enum RawSignal {
     Name(String),
 }
 
-/// Reads variables, and takes whole numbers and switches as their text.
+/// Reads variables, and converts integers and booleans to strings.
 pub(super) fn variables<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, String>, D::Error> {
@@ -51,7 +51,7 @@ pub(super) fn variables<'de, D: Deserializer<'de>>(
         .collect_map())
 }
 
-/// Reads a command, and refuses anything else with an example.
+/// Reads a command. For anything else, the error shows an example.
 pub(super) fn command<'de, D: Deserializer<'de>, T: From<Vec<String>>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
@@ -77,7 +77,7 @@ pub(super) fn address<'de, D: Deserializer<'de>>(
     })
 }
 
-/// Reads intended answers: a status, a text, or a list of these.
+/// Reads intended responses: a status, a string, or a list of these.
 pub(super) fn intended<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<IntendedResponses, D::Error> {
@@ -103,7 +103,8 @@ pub(super) fn intended<'de, D: Deserializer<'de>>(
         .map_err(serde::de::Error::custom)
 }
 
-/// Reads the pages of a visit: a path or a list of them, with or without the first slash. `false` stands for none.
+/// Reads the pages of a visit: a path or a list of them, with or without the first slash. `false`
+/// stands for none.
 pub(super) fn pages<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<String>>, D::Error> {
@@ -128,7 +129,7 @@ pub(super) fn pages<'de, D: Deserializer<'de>>(
     })
 }
 
-/// Reads the name of a choice in any case.
+/// Reads an enum variant, ignoring case.
 pub(super) fn case_insensitive<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
@@ -137,7 +138,7 @@ pub(super) fn case_insensitive<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     )
 }
 
-/// Like [`case_insensitive`], for one that may be missing.
+/// Like [`case_insensitive`], for an optional field.
 pub(super) fn optional_case_insensitive<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
@@ -163,13 +164,13 @@ pub(super) fn check_numbers(text: &str) -> Result<(), SpecError> {
     }
 }
 
-/// Completes the address at which connections are counted, if it has only a port.
+/// Expands a bare port to `0.0.0.0:PORT`, for the address at which connections are counted.
 pub(super) fn with_wildcard_host(address: String) -> String {
     let completed = with_loopback_host(address.clone());
     if completed == address { address } else { completed.replacen("127.0.0.1", "0.0.0.0", 1) }
 }
 
-/// Completes the address of a probe that has only a port.
+/// Expands a bare port to `127.0.0.1:PORT`, for the address of a probe.
 pub(super) fn with_loopback_host(address: String) -> String {
     let port = address.trim().trim_start_matches(':');
     let is_port = !address.starts_with("::") && (port == "${port}" || port.parse::<u32>().is_ok());
@@ -198,7 +199,7 @@ pub(super) fn parse_signal(raw: RawSignal) -> Result<i32, SpecError> {
     number.filter(|number| (1..=64).contains(number)).ok_or(SpecError::Signal(text_as_written))
 }
 
-/// Reads a list of paths. People also write a single one without brackets.
+/// Reads a list of paths, or a single path without brackets.
 pub(super) fn paths<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "invalid type: write paths such as [\"vendor\", \"*.sql\"]")]

@@ -1,4 +1,4 @@
-//! Variables in a service definition, which each node fills in with its own values.
+//! Substitutes a node's values for the `${name}` variables in a service definition.
 
 use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,8 @@ use crate::template::{self, TemplateError};
 /// Replaces each `${name}` in the definition by the node's value for it.
 ///
 /// # Errors
-/// A variable has no value, `drain.listen` is not an address afterwards, or `ready.http` is not a URI.
+/// A variable has no value, `drain.listen` is not an address afterwards, or `ready.http` is not a
+/// URI.
 pub fn fill(spec: &ServiceSpec, vars: &BTreeMap<String, String>) -> Result<ServiceSpec, SpecError> {
     let filled = map_strings(spec, |text| template::fill_from(text, vars))?;
     filled.drain.address()?;

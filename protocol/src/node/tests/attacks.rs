@@ -1,4 +1,5 @@
-//! Attacks by a member of the mesh, or by somebody who has only an old token.
+//! Tests that a node resists attacks by a member of the mesh, or by somebody who has only an old
+//! token. Also defines `Mesh`, the in-memory test mesh that the sibling modules use.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,7 +137,7 @@ pub(super) struct Host {
     pub(super) started: Vec<ReleaseId>,
     /// Nodes to which this one has sent chunks.
     pub(super) served: BTreeSet<NodeId>,
-    /// Answers to people's requests.
+    /// Responses to users' requests.
     pub(super) responses: Vec<Result<OperationResponse, OperationError>>,
 }
 
@@ -178,7 +179,8 @@ impl Mesh {
         mesh
     }
 
-    /// Creates the founder, which is the only voter, a member, and a second member that will attack it.
+    /// Creates the founder, which is the only voter, a member, and a second member that will attack
+    /// it.
     fn with_attacker() -> Self {
         let mut mesh = Self::pair(MemberRole::Member);
         let attacker =
@@ -317,7 +319,8 @@ impl Mesh {
         }
     }
 
-    /// Restarts the host at `at` of a pair with a false state, which makes the other host install `header`.
+    /// Restarts the host at `at` of a pair with a forged state, which tells the other host to
+    /// install `header`.
     fn restart_with_forged_state(&mut self, at: usize, header: &SignedHeader) {
         let peer = &self.hosts[at].peer;
         let (config, cluster) =
@@ -333,8 +336,9 @@ impl Mesh {
     }
 }
 
-/// Returns a copy of the state with one more group, in which the node numbered `victim` is to install `header`. A whole state
-/// has no signatures of commands, so that a liar can put together what it likes.
+/// Returns a copy of the state with one more group, in which the node numbered `victim` is to
+/// install `header`. A snapshot has no signatures of commands, so an attacker can put anything into
+/// it.
 fn forged_state(truth: &ClusterState, victim: u8, header: &SignedHeader) -> ClusterState {
     let mut cluster = truth.clone();
     let operator = operator();
@@ -366,7 +370,8 @@ fn forged_state(truth: &ClusterState, victim: u8, header: &SignedHeader) -> Clus
         allow_downtime: false,
     };
     let cluster = put(ClusterCommand::CreateRollout(rollout));
-    // The replicated state refuses a release of a stranger, so the signature is replaced in the encoded state.
+    // The replicated state refuses a release of a stranger, so the signature is replaced in the
+    // encoded state.
     let [honest, forged_signature] = [&honest, header].map(|it| codec::encode(&it.signatures[0]));
     let mut bytes = codec::encode(&cluster);
     let body = &honest[1..]; // after the version byte of the frame
@@ -494,7 +499,8 @@ fn leader_of_an_older_term_is_ignored() {
     assert_eq!(mesh.hosts[1].peer.leader(), Some(node(FOUNDER)));
 }
 
-/// A witness and a server of another group ask for the chunks of a release, just as a server of the group does.
+/// A witness and a server of another group ask for the chunks of a release, just as a server of the
+/// group does.
 #[test]
 fn a_server_gets_only_the_releases_of_its_groups() {
     const OTHER_GROUP: u8 = 14;
@@ -522,7 +528,8 @@ fn a_server_gets_only_the_releases_of_its_groups() {
     assert_eq!(mesh.hosts[0].served, [node(MEMBER)].into());
 }
 
-/// After a restart, a witness no longer sends the chunks of a release that was made there without being asked.
+/// After a restart, a witness no longer sends the chunks of a release that was made there without
+/// being asked.
 #[test]
 fn a_release_that_was_made_on_a_witness_reaches_the_others() {
     let mut mesh = Mesh::with_attacker();

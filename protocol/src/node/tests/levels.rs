@@ -1,4 +1,5 @@
-//! Daemons of two levels in one mesh. The simulator adds faults to this.
+//! Tests of a mesh whose daemons have two different levels. The simulator covers the same cases
+//! with faults.
 
 use super::TODAY;
 use super::attacks::{
@@ -47,7 +48,7 @@ impl Mesh {
         self.restart(number);
     }
 
-    /// Gives an order at the founder, and returns the failure, if there is one.
+    /// Submits an operation at the founder, and returns its error, if any.
     fn try_operation(&mut self, operation: Operation) -> Option<String> {
         let before = self.host(FOUNDER).responses.len();
         self.submit(FOUNDER, operation);

@@ -1,4 +1,5 @@
-//! Servers that are removed at once, and a mesh that has lost the majority of its voters.
+//! Tests of the immediate removal of servers, and of the takeover after the majority of the voters
+//! was lost.
 
 use super::TODAY;
 use super::attacks::{
@@ -19,7 +20,7 @@ use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::cluster::policy::PolicyChange;
 use baton_rollout::cluster::signed_command::{CommandAuthor, SignedCommand};
 
-/// Member beside the three voters.
+/// The member that is not one of the three voters.
 const FOURTH: u8 = 14;
 
 impl Mesh {
@@ -38,14 +39,14 @@ impl Mesh {
         &self.hosts[self.index_of(node(number)).unwrap()]
     }
 
-    /// Ends a node for good.
+    /// Stops a node permanently.
     pub(super) fn lose(&mut self, number: u8) {
         let lost = self.index_of(node(number)).unwrap();
         self.hosts.remove(lost);
         self.disconnect(number);
     }
 
-    /// Restarts a node from its disk, as a server where people may give orders.
+    /// Restarts a node from its disk, with an operator key so that it can submit commands.
     pub(super) fn restart(&mut self, number: u8) {
         let at = self.index_of(node(number)).unwrap();
         let host = self.hosts.remove(at);
@@ -73,7 +74,7 @@ impl Mesh {
         self.feed(at, Input::Operate(RequestId(1), operation));
     }
 
-    /// Lets a node take over without the lost ones, and returns the answer.
+    /// Makes a node take over without the `lost` nodes, and returns the response.
     fn take_over(
         &mut self,
         number: u8,
@@ -122,7 +123,7 @@ fn any_server_that_is_left_takes_over_and_the_others_follow_it() {
                     .any(|entry| entry.what.contains("goes on as the only voter"))
             );
         }
-        // The mesh works as before: it takes orders, and survives a restart.
+        // The mesh works as before: it accepts commands, and survives a restart.
         mesh.restart(next);
         mesh.advance(20);
         let change =
@@ -195,7 +196,7 @@ fn a_second_takeover_replaces_the_first_one() {
     assert_eq!(mesh.host(FOURTH).peer.cluster().members().len(), 1);
 }
 
-/// An order reaches the fourth node last, through the leader, which is then lost.
+/// A command reaches the fourth node last, through the leader, which is then lost.
 #[test]
 fn takeover_first_fetches_entries_that_only_another_server_has() {
     let mut mesh = Mesh::with_four_nodes();
@@ -263,7 +264,7 @@ fn a_removed_server_is_cut_off_without_a_quorum_and_stays_so_after_a_restart() {
         |mesh: &Mesh| mesh.host(MEMBER).peer.connected().any(|it| it == node(FOURTH));
     assert!(is_fourth_connected(&mesh));
     let at = mesh.index_of(node(MEMBER)).unwrap();
-    // Only an operator may order it.
+    // Only an operator may remove a server.
     mesh.send(FOURTH, at, &Message::Removal(removal(FOURTH, false)));
     assert!(is_fourth_connected(&mesh));
     mesh.send(FOURTH, at, &Message::Removal(removal(FOURTH, true)));
@@ -297,7 +298,7 @@ fn removals_never_cut_off_the_majority_of_the_voters() {
     mesh.advance(1);
     let connected: Vec<_> = mesh.host(FOURTH).peer.connected().collect();
     assert!(!connected.contains(&node(FOUNDER)) && connected.contains(&node(ATTACKER)));
-    // The leader records the removal, also if its author is silent.
+    // The leader records the removal even if its author does not submit it.
     mesh.advance(40);
     assert!(!mesh.host(FOURTH).peer.cluster().members().contains_key(&node(FOUNDER)));
 }

@@ -1,4 +1,5 @@
-//! An engine, its client and the daemon are killed at each step of a rollout. Exactly one container runs afterward, the right one.
+//! Kills the container engine, its client or baton's daemon at each step of a rollout. Afterward,
+//! exactly one container must run, with the right version.
 
 use baton_tests::binaries::baton;
 use baton_tests::lab::{Lab, LabServer};
@@ -34,7 +35,8 @@ fn start(engine: &str) -> Option<Lab> {
     Some(lab)
 }
 
-/// Rolls out a version. At the step, it kills the processes of the server whose ids the command `victims` prints.
+/// Rolls out a version. At `step`, kills the processes whose ids the shell command `victims`
+/// prints.
 fn roll_out(web: &LabServer, version: &str, step: &str, victims: &str) {
     web.output(&format!("systemctl set-environment BATON_FAILPOINT={step} && systemctl restart baton && systemctl unset-environment BATON_FAILPOINT"));
     let deploy = format!("baton deploy --image shop:{version} -g web --no-wait");
@@ -84,7 +86,8 @@ fn docker_runs_one_container_after_any_kill() {
     kill_each("docker", "dockerd");
 }
 
-/// A kill between the start of a container and Docker's record of it is too rare to wait for. The test undoes the record instead.
+/// A kill between the start of a container and Docker's record of it is too rare to wait for. The
+/// test undoes the record instead.
 #[test]
 fn container_forgotten_by_docker_releases_its_port() {
     let Some(lab) = start("docker") else { return };

@@ -1,5 +1,5 @@
-//! Daemons, shims and seeds that are killed between two of their steps: nothing is lost, the cap holds, and what
-//! has begun ends. The prober checks this.
+//! Kills daemons, shims and seeds between two of their steps. Nothing may be lost, the cap must
+//! hold, and work that has started must finish. The prober checks this from outside.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -40,8 +40,8 @@ const MAINTENANCE_STEPS: [&str; 5] = [
     "MaintenanceClosed",
 ];
 
-/// Rolls out version `number`. Each node after the first is restarted so that it freezes at its own step. Then
-/// `inject_fault` is called for it.
+/// Rolls out version `number`. Each node but the first is restarted with one of the `steps` as its
+/// failpoint. Once a node has frozen there, `inject_fault` is called for it.
 fn roll_out(
     mesh: &mut TestMesh,
     number: usize,
@@ -58,7 +58,8 @@ fn roll_out(
     let source = mesh.release(&version, "");
     // Each version has one MiB that the previous one did not have.
     std::fs::write(format!("{source}/big"), pseudo_random_bytes(number << 20)).unwrap();
-    // The transfer may freeze most of the voters before they have the order, which then needs them back.
+    // The transfer may freeze most voters before they have the command, which then waits for their
+    // return.
     let deploy_args = ["deploy", &source, "-g", "web", "--version", &version, "--no-wait"];
     let mut deploy = mesh.command(0, &deploy_args).spawn().unwrap();
     while !pending.is_empty() {
@@ -107,7 +108,8 @@ fn a_shim_that_is_killed_at_any_step_is_replaced() {
     assert_eq!((report.max_down, report.ever_down), (1, 4), "{report:?}");
 }
 
-/// Drains the second server and returns it. `inject_fault` interrupts it once, at the step where its daemon freezes.
+/// Drains the second server and returns it to service. `inject_fault` interrupts the server once,
+/// at the step where its daemon freezes.
 fn drain_and_return(mesh: &mut TestMesh, inject_fault: fn(&mut TestMesh)) {
     let mut inject_fault = Some(inject_fault);
     let mut interrupt = |mesh: &mut TestMesh| {
@@ -210,8 +212,8 @@ fn seed_killed_between_chunks_and_manifest_leaves_no_release() {
     }
 }
 
-/// Asserts that a service survives its daemon, which `launcher` starts. `kill` ends the daemon, and all that is
-/// taken for a part of it.
+/// Asserts that a service survives the death of its daemon. `launcher` starts the daemon, and
+/// `kill` kills it together with its process group or cgroup.
 fn assert_service_survives(mut launcher: Command, kill: impl FnOnce(Pid)) {
     let mut mesh = TestMesh::start(3, "1");
     mesh.deploy("v1");
@@ -253,7 +255,8 @@ fn a_service_outlives_the_whole_cgroup_of_its_daemon() {
     });
 }
 
-/// An update of baton does the same: another program takes over, and the old shim keeps running.
+/// This is what happens in an upgrade of baton: a new binary takes over, and the old shim keeps
+/// running.
 #[test]
 fn replaced_daemon_binary_keeps_the_old_shim() {
     let mut mesh = TestMesh::start(3, "1");
@@ -273,7 +276,8 @@ fn replaced_daemon_binary_keeps_the_old_shim() {
 struct Cgroup(PathBuf);
 
 impl Cgroup {
-    /// Creates a control group directly below the root. Skips the calling test if that is not possible.
+    /// Creates a control group directly below the root. Skips the calling test if that is not
+    /// possible.
     fn new() -> Option<Self> {
         let mounts = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"].map(Path::new);
         let mount = mounts.into_iter().find(|it| it.join("cgroup.procs").exists());

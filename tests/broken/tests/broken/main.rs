@@ -1,4 +1,5 @@
-//! Tests with `baton-broken`, which stops at failpoints and makes deliberate mistakes.
+//! Tests that use `baton-broken`, a build of baton that can freeze at failpoints and has deliberate
+//! bugs (mutants).
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -1,4 +1,4 @@
-//! Migration of a PostgreSQL database, on servers whose processes are killed at each step: it never runs twice.
+//! A PostgreSQL migration never runs twice, even if the server that runs it is killed at any step.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,7 +12,7 @@ use baton_tests::skip::skip;
 /// User that runs the database: its server refuses to run as root.
 const USER: &str = "nobody";
 
-/// Database server of this test alone. It listens only on a socket in its directory.
+/// Private database server for this test. It listens only on a socket in its directory.
 struct Database {
     bin_dir: PathBuf,
     dir: tempfile::TempDir,
@@ -50,7 +50,7 @@ impl Database {
         psql
     }
 
-    /// Returns how often a release was migrated.
+    /// Returns how often the migration of a release has run.
     fn migration_count(&self, version: &str) -> u32 {
         let sql = format!("SELECT count(*) FROM migrations WHERE version = '{version}'");
         run(&mut self.query(&sql)).assert_code(0).stdout.trim().parse().unwrap()
@@ -70,7 +70,8 @@ fn unprivileged_command(program: &Path) -> Command {
     command
 }
 
-/// Writes a release whose migration goes on for three seconds after its change.
+/// Writes a release whose migration keeps running for three seconds after it has changed the
+/// database.
 fn release(mesh: &TestMesh, database: &Database, version: &str) -> String {
     let source = PathBuf::from(mesh.release(version, ""));
     let program = source.join("migrate");
@@ -89,8 +90,8 @@ fn release(mesh: &TestMesh, database: &Database, version: &str) -> String {
     source.to_str().unwrap().to_owned()
 }
 
-/// Deploys a release with a migration. The server that runs it is interrupted by `inject_fault` at a step. Returns whether a
-/// person had to decide.
+/// Deploys a release with a migration, and interrupts the server that runs it with `inject_fault`
+/// at `step`. Returns whether an admin had to decide the outcome.
 fn migrate(
     mesh: &mut TestMesh,
     database: &Database,

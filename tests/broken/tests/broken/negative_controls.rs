@@ -1,5 +1,6 @@
-//! Negative controls: with a deliberate mistake in baton, the prober or the client must notice errors. Without it,
-//! they must notice none under the same load.
+//! Negative controls, which show that the other tests can fail. With a deliberate bug (a mutant) in
+//! baton, the prober or the client must detect errors. Without the bug, they must detect none under
+//! the same load.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,7 +12,8 @@ use baton_tests::mesh::{BalancerMode, MeshOptions, TestMesh, wait};
 use baton_tests::monitored_haproxy::MonitoredHaproxy;
 use baton_tests::prober::{PortProber, probe};
 
-/// Requests per second: enough that a service that stops without a drain has some.
+/// Requests per second. The rate is high enough that a service that stops without a drain has
+/// requests in flight.
 const RATE: u32 = 200;
 
 fn broken_binary() -> &'static Path {
@@ -30,7 +32,7 @@ fn rollout(nodes: usize, cap: &str, mutant: Option<&str>) -> Option<LoadTestRepo
     };
     let mut trial = LoadTest::start(&program, plan);
     Some(trial.under_load(RATE, 0, |mesh| {
-        // The error guard may blame the release for the requests that the mistake fails.
+        // The error guard may blame the release for requests that fail because of the mutant.
         let source = mesh.release("v2", "");
         mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2", "--no-error-guard"])
             .assert_code(0);
@@ -62,7 +64,7 @@ fn skipped_drain_is_detected() {
     assert!(result.haproxy_log.failed > 0, "by HAProxy: {result}");
 }
 
-/// The test of gates expects exit code 4 here, and a server on the old version.
+/// Without the mutant, the gate tests expect exit code 4 here, and a server on the old version.
 #[test]
 fn gate_passing_on_missing_data_is_detected() {
     let mutant = Some("GateWithoutResult");
@@ -78,8 +80,9 @@ fn gate_passing_on_missing_data_is_detected() {
     mesh.deploy("v2");
 }
 
-/// Returns how many requests fail in a rollout of two nodes. The balancer sends requests to the first one again only
-/// when the rollout has gone as far as it will without that. `None` if HAProxy is not installed.
+/// Returns how many requests fail in a rollout of two nodes, or `None` if HAProxy is not installed.
+/// The balancer keeps the first node out of service until the rollout has finished its restarts or
+/// is blocked.
 fn failed_behind_a_slow_balancer(mutant: Option<&str>) -> Option<u64> {
     let program = haproxy::find()?;
     let balancer = BalancerMode::Monitored;
@@ -114,14 +117,14 @@ fn permit_closed_before_balancer_sees_node_is_detected() {
     assert_eq!(failed_behind_a_slow_balancer(None), Some(0));
 }
 
-/// Returns the number of services that answer as version v2.
 fn count_on_v2(mesh: &TestMesh) -> usize {
     let versions = mesh.nodes.iter().map(|node| probe(node.service_port));
     versions.flatten().filter(|version| version == "v2").count()
 }
 
-/// Returns the most services down at once, of twelve with a cap of two. A holder dies in the middle of its restart
-/// and is removed from the mesh. Its permit must still count.
+/// Returns the maximum number of services that are down at once, in a group of twelve with a cap of
+/// two. A permit holder dies in the middle of its restart and is removed from the mesh. Its permit
+/// must still count.
 fn most_down_after_a_holder_is_removed(mutant: Option<&str>) -> usize {
     let plan = MeshOptions {
         nodes: 12,
@@ -136,7 +139,8 @@ fn most_down_after_a_holder_is_removed(mutant: Option<&str>) -> usize {
     let source = mesh.release("v2", "slow");
     mesh.cli(0, &["seed", &source, "--version", "v2"]).assert_code(0);
     mesh.cli(leader, &["deploy", "v2", "-g", "web", "--no-wait"]).assert_code(0);
-    // No server follows the first one before it is ready, so the first one must not be the one that is lost.
+    // No server follows the first one before it is ready, so the first one must not be the one that
+    // is lost.
     wait("the first server has it", || (count_on_v2(&mesh) > 0).then_some(()));
     // Voters cannot be removed.
     let free: Vec<_> = (1..12).filter(|index| !mesh.is_voter(*index)).collect();
@@ -155,7 +159,7 @@ fn most_down_after_a_holder_is_removed(mutant: Option<&str>) -> usize {
     mesh.kill_all_processes(lost);
     let name = mesh.nodes[lost].name.clone();
     mesh.cli(leader, &["nodes", "remove", &name]).assert_code(0);
-    // The mistake measures a permit's age in log entries, so add some.
+    // The mutant measures a permit's age in log entries, so add some.
     for seconds in 1..=12 {
         let healthy = format!("{seconds}00ms");
         mesh.cli(leader, &["group", "set", "web", "--min-healthy", &healthy]).assert_code(0);

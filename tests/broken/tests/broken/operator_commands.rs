@@ -1,4 +1,5 @@
-//! Commands of people while a rollout is in progress: at every step of a node that holds a permit, and two at once.
+//! Operator commands during a rollout: at every step of a node that holds a permit, and two
+//! commands at once.
 
 use baton_tests::mesh::{TestMesh, wait};
 use baton_tests::prober::{PortProber, probe};

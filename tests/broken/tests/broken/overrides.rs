@@ -1,4 +1,5 @@
-//! Permits whose holders never come back, and holders that come back too late.
+//! `baton rollout override`, which closes the permit of a holder that never comes back, and holders
+//! that come back after it.
 
 use std::time::Duration;
 
@@ -6,8 +7,8 @@ use baton_tests::mesh::{TestMesh, wait};
 use baton_tests::prober::{PortProber, probe};
 use serde_json::Value;
 
-/// Starts a mesh of four nodes on v1 and a rollout of `version`, and waits until the last node is frozen at
-/// `failpoint`.
+/// Starts a mesh of four nodes on v1 and a rollout of `version`, and waits until the last node is
+/// frozen at `failpoint`.
 fn frozen_at(failpoint: &str, version: &str) -> (TestMesh, usize) {
     let mut mesh = TestMesh::start(4, "1");
     mesh.deploy("v1");
@@ -64,7 +65,8 @@ fn lost_holder_is_reported_and_admin_overrides_its_permit() {
     let audit = mesh.cli(0, &["audit"]).assert_code(0).stdout;
     assert!(audit.contains("stating that its node is fenced: WHY"), "{audit}");
 
-    // The node is still missing. The reason must say so, and name the command to continue without it.
+    // The node is still missing. The reason must say so, and name the command to continue without
+    // it.
     let reason = wait_for_blocker(&mesh, "quarantine").replace("NODE", "n4");
     mesh.cli(0, &suggested_command(&reason)).assert_code(0);
     mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(0);

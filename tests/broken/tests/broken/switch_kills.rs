@@ -1,6 +1,7 @@
-//! Processes that are killed at the steps of a blue-green rollout: no user reaches green before its gate, and the rollout ends.
+//! Kills processes at the steps of a blue-green rollout. No user may reach green before its gate
+//! has passed, and the rollout must finish.
 //!
-//! Each test kills at one step. With `BATON_ALL_STEPS=1`, it kills at each.
+//! Each test kills at one step. With `BATON_ALL_STEPS=1`, it kills at every step.
 
 use baton_tests::blue_green::versions_during;
 use baton_tests::haproxy;
@@ -23,10 +24,11 @@ const STEPS: [&str; 10] = [
     "Stopped",
 ];
 
-/// Node that stands still at the step.
+/// Index of the node that freezes at the step.
 const FROZEN_NODE: usize = 2;
 
-/// Calls `kill` at a step of one rollout after the other, with the version of green.
+/// Runs a rollout and calls `kill` at `step`, passing green's version. With `BATON_ALL_STEPS`, runs
+/// one rollout for each step.
 fn kill_at(step: &str, kill: impl Fn(&mut LoadTest, &str)) {
     let Some(program) = haproxy::find() else { return };
     let mut trial = LoadTest::start(
@@ -81,7 +83,8 @@ fn kill_daemon(trial: &mut LoadTest, index: usize) {
     trial.mesh.start_daemon(index);
 }
 
-/// Kills the instance of the node whose version `is_chosen` accepts. At the steps in `absent_at`, there is none.
+/// Kills the instance on the frozen node whose version `is_chosen` accepts. At the steps in
+/// `absent_at`, no such instance exists.
 fn kill_instance(
     trial: &LoadTest,
     step: &str,

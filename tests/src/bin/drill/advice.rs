@@ -1,6 +1,7 @@
-//! Commands that a reader takes from baton's output.
+//! Extracts the commands that baton's output suggests, so that the drill can follow its advice.
 
-/// Conditions of advice that are false once the drill's faults are over, and advice that gives up instead of mending.
+/// A sentence with one of these phrases is ignored. Either its condition is false once the drill's
+/// faults are over, or it gives up instead of fixing the problem.
 const IGNORED_PHRASES: [&str; 8] = [
     "lost for good",
     "powered off",
@@ -12,7 +13,8 @@ const IGNORED_PHRASES: [&str; 8] = [
     "baton status",
 ];
 
-/// Returns the commands in a text, in their order. It leaves out those with a word in capitals, which a person would have to replace.
+/// Returns the suggested commands in a text, in order. Skips commands with an uppercase
+/// placeholder, which an admin would have to fill in.
 pub fn suggested_commands(text: &str) -> Vec<String> {
     // A command follows a colon, or has a line of its own.
     let text = text.replace("\n    ", "\n: ");
@@ -32,7 +34,7 @@ pub fn suggested_commands(text: &str) -> Vec<String> {
     commands.filter(|command| !command.split(' ').any(is_placeholder)).map(str::to_owned).collect()
 }
 
-/// Returns whether a command only shows further advice.
+/// Returns whether a command only prints further advice.
 pub fn is_diagnostic(command: &str) -> bool {
     ["doctor", "rollout show"].iter().any(|phrase| command.contains(phrase))
 }

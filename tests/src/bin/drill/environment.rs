@@ -1,4 +1,4 @@
-//! Machines of a drill: their setup, and the faults that happen to them.
+//! The machines of a drill: sets them up, and injects and ends faults on them.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,11 +17,11 @@ use crate::project;
 use crate::terminal::{DrillTerminal, TerminalOutput, interrupt_after};
 use crate::users::{DOMAIN, ShopEndpoint};
 
-/// Time after which a command of the setup, or one that only looks, is given up.
+/// Time limits for a setup command, and for a read-only command.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Package of the program under test on the laptop.
+/// Path of the package under test on the laptop.
 pub const PACKAGE: &str = "/srv/baton.deb";
 
 const CERTIFICATE: &str = "openssl req -x509 -days 90 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop.example \
@@ -36,10 +36,10 @@ pub struct DrillEnvironment<'a> {
     pub lab: Lab,
     pub setup: DrillSetup,
     pub terminal: &'a DrillTerminal,
-    /// Faults that last, each with its machine.
+    /// Active faults, each with its machine.
     faults: Mutex<Vec<(DrillFault, String)>>,
     faults_caused: AtomicUsize,
-    /// Last number that a release or a value has got.
+    /// Last number used for a release or a variable's value.
     counter: AtomicU32,
 }
 
@@ -66,7 +66,8 @@ impl<'a> DrillEnvironment<'a> {
         let webs = Vec::from_iter((1..=*servers).map(|number| format!("web{number}")));
         let witnesses = Vec::from_iter(balancers.iter().filter(|name| !webs.contains(name)));
         for name in webs.iter().chain(witnesses.iter().copied()) {
-            // That `baton init` installs it would take a processor for seconds. A server that joins later gets it from baton.
+            // Preinstall the package, because `baton init` would need seconds of CPU time for it. A
+            // server that joins later gets it from baton.
             self.lab[name].install_package(&package);
             self.lab[name].output("rm *.deb");
             self.prepare_machine(&self.lab[name]);
@@ -110,25 +111,27 @@ impl<'a> DrillEnvironment<'a> {
         result.text
     }
 
-    /// Does the operator's own work on a new machine.
+    /// Does the manual setup that a new machine needs before baton is installed.
     fn prepare_machine(&self, server: &LabServer) {
         if self.setup.front == DrillFrontend::Haproxy && self.is_balancer(&server.name) {
             server.output("systemctl enable --now haproxy");
         }
         if self.setup.kind == DrillServiceKind::Php {
-            // These machines also have Apache's page there, which baton takes for a person's own site.
+            // These machines also have Apache's default page there, which baton would take for an
+            // admin's custom site.
             server.output("rm -f /var/www/html/index.html");
         }
     }
 
-    /// Does the operator's own work on a machine that baton has set up.
+    /// Does the manual setup that an HAProxy host needs after baton has set it up.
     pub fn add_haproxy_frontend(&self, name: &str) {
         if self.setup.front == DrillFrontend::Haproxy && self.is_balancer(name) {
             self.lab[name].output(FRONTEND);
         }
     }
 
-    /// Does the operator's own work for the balancer, and returns its options of `baton group create`.
+    /// Does the manual setup for the balancer, and returns the matching options for
+    /// `baton group create`.
     fn prepare_frontend(&self) -> String {
         let balancers = format!("--balancer {}", self.setup.balancers.join(","));
         let options = match self.setup.front {
@@ -195,7 +198,8 @@ impl<'a> DrillEnvironment<'a> {
         self.counter.fetch_add(1, Relaxed) + 1
     }
 
-    /// Writes a new release into a directory of its own. Returns its name, and the command that deploys it.
+    /// Writes a new release into a directory of its own. Returns its name, and the command that
+    /// deploys it.
     pub fn write_release(&self, flaw: Option<ReleaseDefect>) -> (String, String) {
         let release =
             format!("v{}{}", self.next_number(), if flaw.is_some() { "-bad" } else { "" });
@@ -209,12 +213,12 @@ impl<'a> DrillEnvironment<'a> {
         (release, command)
     }
 
-    /// Runs a command that only looks.
+    /// Runs a read-only command.
     pub fn query(&self, line: &str) -> TerminalOutput {
         self.terminal.run(self.laptop(), line, interrupt_after(QUERY_TIMEOUT))
     }
 
-    /// Returns the JSON of a command that only looks; null if there is none.
+    /// Returns the JSON output of a read-only command, or null if there is none.
     pub fn json(&self, args: &str) -> Value {
         serde_json::from_str(&self.query(&format!("baton {args} -o json 2>/dev/null")).text)
             .unwrap_or_default()
@@ -244,7 +248,8 @@ impl<'a> DrillEnvironment<'a> {
         }
     }
 
-    /// Ends all faults, and returns the servers that are lost. Each has a new machine.
+    /// Ends all faults. Returns the servers that were lost, each of which has been given a new
+    /// machine.
     pub fn end_faults(&self) -> Vec<String> {
         let faults = std::mem::take(&mut *self.faults.lock().unwrap());
         for (fault, name) in &faults {
@@ -278,7 +283,8 @@ impl<'a> DrillEnvironment<'a> {
         }
     }
 
-    /// Writes the journal of each machine that is on into a directory, with the errors of its nginx.
+    /// Writes the journal of each machine that is on into a directory, with the errors of its
+    /// nginx.
     pub fn save_journals(&self, directory: &Path) {
         for server in self.machines() {
             let journal = server.shell(

@@ -1,4 +1,8 @@
-//! `cargo run --profile fast --bin drill -- --seed 1`: an operator's commands and faults on booted servers. See docs/testing.md.
+//! The drill is a randomized end-to-end test: `cargo run --profile fast --bin drill -- --seed 1`.
+//!
+//! A simulated operator runs baton commands on booted servers while faults are injected and
+//! simulated users browse a shop. A judge compares what the users get with what baton reports. See
+//! docs/testing.md.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -24,7 +28,7 @@ use plan::{DrillPlan, to_line};
 use run::DrillCounts;
 use terminal::DrillTerminal;
 
-/// Time that must be left for a further seed to begin.
+/// No further seed starts if less than this time is left.
 const SEED_TIME_MIN: Duration = Duration::from_secs(150);
 
 /// Runs an operator's commands and faults on booted servers, and judges by what the users get.

@@ -1,4 +1,5 @@
-//! Operator of a drill, who turns each action into commands, and notes what baton has said that it did.
+//! The simulated operator of a drill. It turns each action into baton commands, and records what
+//! baton claims to have done, so that the judge can check the claims.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -16,7 +17,7 @@ use crate::terminal::TerminalOutput;
 const FAULT_COMMAND_TIMEOUT: Duration = Duration::from_secs(45);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// Exit codes with which baton has changed nothing.
+/// Exit codes that mean that baton has changed nothing.
 const REJECTION_CODES: [i32; 3] = [2, 5, 8];
 
 /// Part of the shop that a command may change.
@@ -28,23 +29,24 @@ pub enum Facet {
     Server(String),
 }
 
-/// Statement of a command about the pages that users get.
+/// What a command's output implies about the pages that users get. A fact is a pair such as
+/// `release=v3` in a page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PageClaim {
     /// Each page has this fact with this value.
     All(&'static str, String),
-    /// No page has it.
+    /// No page has this fact with this value.
     None(&'static str, String),
-    /// Some page has it.
+    /// At least one page has this fact with this value.
     Some(&'static str, String),
 }
 
-/// Result of an action.
 #[derive(Debug, Default)]
 pub struct ActionOutcome {
-    /// Facet that may have changed, with what baton has said of it.
+    /// The facet that may have changed, and what baton claimed about it.
     pub change: Option<(Facet, Option<PageClaim>)>,
-    /// Command that has gone wrong, unless a fault or another command was in its way.
+    /// Result of a command that ended unexpectedly. This is a violation unless a fault or another
+    /// command interfered.
     pub unexpected: Option<TerminalOutput>,
 }
 
@@ -52,9 +54,8 @@ pub struct Operator<'a> {
     site: &'a DrillEnvironment<'a>,
     /// Called before the operator deploys something bad, or consents to downtime.
     accept_failures: &'a (dyn Fn() + Sync),
-    /// Called before a machine is deleted.
     before_delete: &'a (dyn Fn(&str) + Sync),
-    /// Servers of the mesh at the last answer of baton.
+    /// Servers of the mesh, as baton last listed them.
     members: Mutex<BTreeSet<String>>,
 }
 
@@ -255,7 +256,7 @@ impl<'a> Operator<'a> {
                 Some(PageClaim::None("server", name.to_owned())),
             )
         };
-        // baton says that the balancer's users are cut off, and does not refuse.
+        // baton warns that the balancer's users are cut off, but does not reject the command.
         let is_needed = self.site.is_balancer(name) || servers.len() == 1;
         match action {
             OperatorAction::Leave(_) if !self.site.is_balancer(name) => {
@@ -301,7 +302,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Types the second command of a pair.
+    /// Runs the command that reverses the previous one.
     fn undo(&self, line: &str) -> ActionOutcome {
         ActionOutcome {
             change: None,
@@ -309,7 +310,8 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Replaces a lost server by the new machine with its name, as the guide says. Returns what has gone wrong.
+    /// Replaces a lost server with the new machine of the same name, as the guide describes.
+    /// Returns an error message if that fails.
     pub fn replace(&self, name: &str, recovery_key: &str) -> Option<String> {
         let line = format!("baton server replace dev@{name} --yes");
         let mut result = self.run_with_consent(&line, CommandMode::Whole);
@@ -332,7 +334,8 @@ impl<'a> Operator<'a> {
         (result.code != Some(0)).then(|| format!("`{line}` fails twice:\n{}", result.text))
     }
 
-    /// Types a command. If baton asks for a consent by an option, the operator repeats the command with that option.
+    /// Runs a command. If baton asks for consent through an option, repeats the command with that
+    /// option.
     fn run_with_consent(&self, line: &str, mode: CommandMode) -> TerminalOutput {
         let result = self.run_in_mode(line, mode);
         if !matches!(result.code, Some(2 | 4) | None) {
@@ -391,7 +394,8 @@ impl<'a> Operator<'a> {
     }
 }
 
-/// Exit code that stands for a command whose result the operator does not know: a shell's code for Ctrl-C.
+/// Exit code for a command whose result the operator does not know. It is a shell's code for
+/// Ctrl-C.
 const ABANDONED: i32 = 130;
 
 /// Returns the outcome of a command that changes a facet, and that makes this claim if it succeeds.
@@ -408,7 +412,7 @@ fn unexpected_exit(result: &TerminalOutput, expected: &[i32]) -> Option<Terminal
         .then(|| result.clone())
 }
 
-/// Returns the refusal of a command that must work.
+/// Returns the result if baton rejected the command. Used for commands that must be accepted.
 fn rejection(result: &TerminalOutput) -> Option<TerminalOutput> {
     (result.code == Some(2)).then(|| result.clone())
 }

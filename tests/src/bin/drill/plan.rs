@@ -1,14 +1,15 @@
-//! Setup and steps of a drill: their choice by a seed, and their file, which has one line of JSON for each.
+//! The plan of a drill: its setup and its steps. A plan is generated from a seed, or read from a
+//! file with one line of JSON for the setup and for each step.
 
 use baton_tests::lab::laptop::LAPTOP;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
-/// Most servers of a group. Each takes a share of the processors, and slow servers fail requests.
+/// Maximum number of servers in the group. They share this machine's CPUs, and slow servers fail
+/// requests.
 const SERVERS_MAX: usize = 8;
 
-/// Kind of the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DrillServiceKind {
@@ -18,7 +19,7 @@ pub enum DrillServiceKind {
     Docker,
 }
 
-/// Form of the balancer.
+/// Kind of balancer in front of the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DrillFrontend {
@@ -27,7 +28,7 @@ pub enum DrillFrontend {
     /// baton's nginx with HTTPS.
     Domain,
     Haproxy,
-    /// A balancer without baton, in front of each server's own nginx.
+    /// An external balancer that baton does not manage, in front of each server's nginx.
     Behind,
 }
 
@@ -41,9 +42,11 @@ pub struct DrillSetup {
     pub front: DrillFrontend,
     /// Servers of the group, or the witnesses `lb1` and `lb2`.
     pub balancers: Vec<String>,
-    /// Whether the last released baton sets the mesh up.
+    /// Whether the last released version of baton sets up the mesh. The first step then upgrades
+    /// it.
     pub released: bool,
-    /// Whether the group keeps the default of `min_healthy`. Otherwise it has 2 s, so that more steps fit into a run.
+    /// Whether the group keeps the default `min_healthy`. Otherwise it is 2 s, so that more steps
+    /// fit into a run.
     pub default_pace: bool,
 }
 
@@ -69,7 +72,6 @@ impl DrillSetup {
     }
 }
 
-/// Defect of a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReleaseDefect {
@@ -87,7 +89,8 @@ pub enum DrillStrategy {
     BlueGreen,
 }
 
-/// Work of the operator. A number chooses among the servers that there are at that time, so that a shortened list still runs.
+/// What the operator does in one step. A `usize` selects one of the servers that exist at that
+/// time, modulo their number, so that a plan still runs after steps are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OperatorAction {
@@ -112,10 +115,11 @@ pub enum OperatorAction {
     RaiseLevel,
 }
 
-/// Way in which the operator types a command. Times are milliseconds from its start.
+/// How the operator runs a command. Times are in milliseconds from its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CommandMode {
+    /// The command runs to its end.
     Whole,
     /// Ctrl-C, and then the same command.
     Interrupted(u64),
@@ -145,10 +149,12 @@ pub enum DrillFault {
 #[serde(rename_all = "kebab-case")]
 pub enum DrillStep {
     Do(OperatorAction, CommandMode),
+    /// Injects a fault. The number selects the server.
     Break(DrillFault, usize),
-    /// End of all faults, followed by a deployment that must work.
+    /// Ends all faults. A deployment follows, which must succeed.
     Mend,
-    /// Command of root on a machine, of which the judge does not hear. No seed chooses it.
+    /// Runs a command line as root on the named machine, without informing the judge. Only plan
+    /// files contain this step.
     Shell(String, String),
 }
 
@@ -159,12 +165,12 @@ pub struct DrillPlan {
 }
 
 impl DrillPlan {
-    /// Chooses a setup, and at least so many steps.
+    /// Generates a setup and at least `length` steps.
     pub fn from_seed(seed: u64, length: usize) -> Self {
         let mut generator = PlanGenerator(ChaCha8Rng::seed_from_u64(seed));
         let (setup, mut steps) = (generator.setup(), Vec::new());
         if setup.released {
-            // Nobody can mend the released program, so it only sets the mesh up.
+            // Bugs in a released binary cannot be fixed, so it only sets up the mesh.
             let manner = generator.manner();
             steps.push(DrillStep::Do(OperatorAction::Upgrade, manner));
             if let CommandMode::Overlapping(_) = manner {
@@ -185,7 +191,7 @@ impl DrillPlan {
                 _ => steps.push(DrillStep::Do(generator.action(), generator.manner())),
             }
         }
-        // The way back needs something to go back from.
+        // A rollback or an undo needs an earlier change to revert.
         for (back, forth) in [
             (OperatorAction::Rollback, OperatorAction::Deploy),
             (OperatorAction::UndoVariable, OperatorAction::SetVariable),
@@ -280,7 +286,8 @@ impl PlanGenerator {
         self.one_of(&all)
     }
 
-    /// Returns a moment in a command. Most lie in its first seconds, in which even a short one still runs.
+    /// Returns a random time during a command, in milliseconds. Most are in the first seconds,
+    /// while even a short command is still running.
     fn moment(&mut self) -> u64 {
         let bound = self.one_of(&[1_500, 4_000, 10_000]);
         200 + self.below(bound) as u64
@@ -302,7 +309,8 @@ impl PlanGenerator {
         ])
     }
 
-    /// Returns a fault, mostly in the middle of a command, with the work that is done while it lasts.
+    /// Returns the steps of an incident: a fault, usually in the middle of a command, possibly an
+    /// action during the fault, and the end of the fault.
     fn incident(&mut self) -> Vec<DrillStep> {
         use DrillFault::*;
         let mut steps = Vec::new();

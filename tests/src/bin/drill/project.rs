@@ -1,4 +1,5 @@
-//! Shop of the drill, for each kind of service. Each answer tells who gives it, in words of the form `release=v3`.
+//! The sample shop that a drill deploys, for each kind of service. Each response identifies its
+//! source with pairs such as `release=v3`.
 
 use crate::plan::{DrillFrontend, DrillServiceKind, DrillSetup, ReleaseDefect};
 
@@ -6,10 +7,11 @@ use crate::plan::{DrillFrontend, DrillServiceKind, DrillSetup, ReleaseDefect};
 pub const CLOSED_PATH: &str = "/private/plan.txt";
 pub const CLOSED_TEXT: &str = "for staff only";
 
-/// End of each value of the variable `COLOR`. Pages show only the number at its beginning.
+/// Suffix of each value of the variable `COLOR`. Pages show only the number before it, so the
+/// suffix reveals a leak.
 pub const SECRET_SUFFIX: &str = "-k7QwZx91mPa2";
 
-/// Number of the value with which the service fails.
+/// Value of `COLOR` that makes the service fail.
 pub const FATAL_COLOR: u32 = 0;
 
 const NODE: &str = r#"
@@ -86,7 +88,8 @@ pub fn files(
     release: &str,
     flaw: Option<ReleaseDefect>,
 ) -> Vec<(String, String)> {
-    // Only baton's own site finds the files of another release in time, and only for a process. An image cannot have `assets`.
+    // Only an nginx site that baton manages finds the files of another release in time, and only
+    // for a process or container. An image cannot have `assets`.
     let finds_files = matches!(setup.front, DrillFrontend::Nginx | DrillFrontend::Domain)
         && matches!(setup.kind, DrillServiceKind::Process | DrillServiceKind::Docker);
     let style = match setup.kind == DrillServiceKind::Docker && !finds_files {
@@ -146,7 +149,7 @@ fn is_closed_by_release(setup: &DrillSetup) -> bool {
     matches!(setup.kind, DrillServiceKind::Php | DrillServiceKind::Static)
 }
 
-/// Returns whether the operator's own lines for nginx close the path.
+/// Returns whether the operator's nginx config snippet blocks `CLOSED_PATH`.
 pub fn is_closed_by_snippet(setup: &DrillSetup) -> bool {
     !is_closed_by_release(setup) && setup.front != DrillFrontend::Haproxy
 }

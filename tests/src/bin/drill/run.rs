@@ -1,4 +1,4 @@
-//! Course of one drill: its steps, with the judge after each.
+//! Runs the steps of one drill, and lets the judge check the rules after each.
 
 use std::path::Path;
 use std::thread::{ScopedJoinHandle, sleep};
@@ -14,10 +14,9 @@ use crate::plan::{
 use crate::terminal::{DrillTerminal, TerminalOutput};
 use crate::users::Users;
 
-/// Interval at which the judge asks `baton status` while commands run.
+/// Interval at which the judge runs `baton status` while commands are in progress.
 const STATUS_INTERVAL: Duration = Duration::from_secs(20);
 
-/// Numbers of a drill, or of several.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DrillCounts {
     pub commands: usize,
@@ -28,7 +27,8 @@ pub struct DrillCounts {
     pub failed: usize,
 }
 
-/// Runs a plan. After `deadline`, it takes only the steps that end a fault. After a failure, `directory` has the journals.
+/// Runs a plan. After `deadline`, it skips the remaining steps and only ends the active faults.
+/// After a failure, it saves the servers' journals in `directory`.
 pub fn run_drill(
     plan: &DrillPlan,
     terminal: &DrillTerminal,
@@ -79,7 +79,7 @@ impl Run<'_> {
         deadline: Option<Instant>,
         counts: &mut DrillCounts,
     ) -> JudgeResult {
-        // An outer balancer needs some checks for a new site.
+        // An external balancer needs a few health checks before it uses a new site.
         self.judge.start_grace_period();
         self.judge.await_users()?;
         if !self.site.setup.released {
@@ -108,7 +108,7 @@ impl Run<'_> {
         self.judge.check_records()
     }
 
-    /// Takes steps that overlap, and judges when all have ended.
+    /// Runs steps that overlap, and checks the rules when all have ended.
     fn run_overlapping(&self, steps: &[DrillStep]) -> JudgeResult {
         let members = if steps.iter().any(|step| matches!(step, DrillStep::Break(..))) {
             self.operator.members()
@@ -148,7 +148,8 @@ impl Run<'_> {
             self.judge.await_diagnosis()?;
         } else {
             self.judge.check_served()?;
-            // Of commands that overlap, each may have to wait, or share the fate of another. None may end in a plain error, unless its server reboots.
+            // Overlapping commands may have to wait, or fail along with another one. None may end
+            // in a generic error (exit code 1), unless a server reboots.
             let reboots = steps
                 .iter()
                 .any(|step| matches!(step, DrillStep::Do(OperatorAction::Reboot(_), _)));

@@ -1,4 +1,4 @@
-//! Operator's terminal on the laptop, and the transcript of a drill.
+//! Runs the operator's commands on the laptop, and writes the transcript of a drill.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, Write as _};
@@ -13,13 +13,12 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
 use crate::project::SECRET_SUFFIX;
 
-/// Time in which a command ends after Ctrl-C. Then it is killed.
+/// Time that a command gets to exit after Ctrl-C before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Result of a command.
 #[derive(Clone, Debug, Default)]
 pub struct TerminalOutput {
-    /// Missing if the operator has ended the command.
+    /// `None` if the operator interrupted the command.
     pub code: Option<i32>,
     /// Standard output and standard error.
     pub text: String,
@@ -29,7 +28,7 @@ pub struct DrillTerminal {
     began: Instant,
     transcript: File,
     commands: Mutex<Vec<String>>,
-    /// First command whose output had the value of a variable.
+    /// Description of the first command whose output leaked the value of a variable.
     leak: Mutex<Option<String>>,
 }
 
@@ -44,7 +43,7 @@ impl DrillTerminal {
         }
     }
 
-    /// Returns the seconds of the transcript at a moment.
+    /// Converts an instant to the transcript's timestamp, in seconds.
     pub fn seconds(&self, at: Instant) -> f32 {
         at.saturating_duration_since(self.began).as_secs_f32()
     }
@@ -69,14 +68,15 @@ impl DrillTerminal {
         self.leak.lock().unwrap().clone()
     }
 
-    /// Notes it if the output of a command has the value of a variable.
+    /// Records a leak if the output of a command contains the value of a variable.
     pub fn check_for_leak(&self, line: &str, output: &str) {
         if let Some(quote) = output.lines().find(|printed| printed.contains(SECRET_SUFFIX)) {
             self.leak.lock().unwrap().get_or_insert(format!("`{line}` shows: {quote}"));
         }
     }
 
-    /// Runs a command and records it. `stop` gets its age, and says which signal ends it.
+    /// Runs a command and records it. `stop` is polled with the elapsed time, and returns a signal
+    /// once the command is to be interrupted.
     pub fn run_and_record(
         &self,
         laptop: &LabServer,
@@ -94,14 +94,14 @@ impl DrillTerminal {
         result
     }
 
-    /// Runs a command that only looks, without a record.
+    /// Runs a command without recording it.
     pub fn run(
         &self,
         laptop: &LabServer,
         line: &str,
         stop: impl Fn(Duration) -> Option<Signal>,
     ) -> TerminalOutput {
-        // A file and no pipe, because a master connection of ssh may outlast the command.
+        // Use a file instead of a pipe, because an ssh master connection may outlive the command.
         let (mut output, typing) = (tempfile::tempfile().unwrap(), laptop.user_command(line));
         // A shell starts its background jobs with Ctrl-C ignored.
         let mut command = Command::new("env");
@@ -142,7 +142,7 @@ impl DrillTerminal {
     }
 }
 
-/// Returns the rule that presses Ctrl-C at an age.
+/// Returns a `stop` callback that presses Ctrl-C after `limit`.
 pub fn interrupt_after(limit: Duration) -> impl Fn(Duration) -> Option<Signal> {
     move |age| (age > limit).then_some(Signal::INT)
 }

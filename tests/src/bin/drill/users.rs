@@ -1,4 +1,5 @@
-//! Users of the drill's shop, who browse, order, and try a closed path all the time.
+//! Simulated users of the drill's shop. They continuously browse, place orders, and request a path
+//! that must be blocked.
 
 use std::io::{self, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -17,7 +18,7 @@ pub const DOMAIN: &str = "shop.example";
 /// Number of users. The first one opens a new connection for each request.
 const USERS: usize = 3;
 
-/// Pause after each round of a user, and the most rounds, which take at least an hour.
+/// Pause after each round of a user, and the maximum number of rounds, which last at least an hour.
 const PAUSE: Duration = Duration::from_millis(500);
 const ROUNDS_MAX: usize = 7_200;
 
@@ -40,9 +41,9 @@ pub struct UserRequest {
     pub path: String,
     pub began: Instant,
     pub ended: Instant,
-    /// Missing if there was no whole answer.
+    /// `None` if there was no complete response.
     pub status: Option<u16>,
-    /// Body of the answer, or why there is none.
+    /// Body of the response, or the error if there is none.
     pub text: String,
 }
 
@@ -51,7 +52,7 @@ impl UserRequest {
         self.purpose != RequestPurpose::ClosedPath && self.status != Some(200)
     }
 
-    /// Returns the value of a word such as `release=v3` in the answer.
+    /// Returns the value of a pair such as `release=v3` in the response.
     pub fn fact(&self, name: &str) -> Option<&str> {
         self.text.split_once(&format!("{name}="))?.1.split([' ', '>']).next()
     }
@@ -64,7 +65,7 @@ pub struct ShopEndpoint {
     pub certificate: Option<String>,
 }
 
-/// Users who come until this value is dropped.
+/// Users who send requests until this value is dropped.
 pub struct Users(Arc<Shared>);
 
 #[derive(Default)]
@@ -87,7 +88,7 @@ impl Users {
         Self(shared)
     }
 
-    /// Returns the requests that have ended since then, in the order of their ends.
+    /// Returns the requests that have ended since `then`, ordered by their end.
     pub fn since(&self, then: Instant) -> Vec<UserRequest> {
         let visits = self.0.visits.lock().unwrap();
         visits[visits.partition_point(|visit| visit.ended < then)..].to_vec()
@@ -152,7 +153,7 @@ impl User {
             format!("{method} {path} HTTP/1.1\r\nhost: {DOMAIN}\r\ncontent-length: 0\r\n\r\n");
         let (began, was_kept) = (Instant::now(), self.idle_connection.is_some());
         let response = match self.send(&request) {
-            // As a browser does if the server has closed an idle connection.
+            // Retry, as a browser does when the server has closed an idle connection.
             Err(error) if was_kept && is_closed(&error) => self.send(&request),
             response => response,
         };

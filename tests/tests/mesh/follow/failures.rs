@@ -1,4 +1,5 @@
-//! Mishaps of a follower: tokens expire, servers stall, repositories are renamed, and people rewrite history.
+//! Failures that `baton follow` must handle: expired tokens, stalled requests, renamed repositories
+//! and rewritten history.
 
 use std::time::Duration;
 
@@ -68,7 +69,7 @@ fn expired_token_is_reported_and_a_new_one_needs_no_restart() {
     let advice = format!("it has expired; write a new one to {}", token_file(&mesh).display());
     let follower = hosted.follow(&mesh, 0);
     hosted.sources.push("1", "");
-    // A report that meets the expired token would hold up the next ones for a minute.
+    // A report sent with the expired token would delay the next ones for a minute.
     wait("the last report", || (hosted.api.ended_deployments() == 1).then_some(()));
     hosted.api.renew_token("second");
     let commit = hosted.sources.push("2", "");

@@ -1,4 +1,5 @@
-//! Each push to a branch and each release on GitHub is deployed.
+//! Tests of `baton follow`, which deploys each push to a branch or each GitHub release, and of
+//! deploying a release's asset. They use a fake GitHub.
 
 mod failures;
 
@@ -62,7 +63,8 @@ impl Follower {
         Self::start_for_ref("#main", mesh, at, api, options)
     }
 
-    /// Follows the repository or one of its branches. git finds the repository in the directory of the mesh.
+    /// Follows the repository or one of its branches. git finds the repository in the directory of
+    /// the mesh.
     fn start_for_ref(
         branch: &str,
         mesh: &TestMesh,
@@ -91,7 +93,6 @@ impl Follower {
         Self(child.unwrap())
     }
 
-    /// Returns the memory of the process, in KiB.
     fn resident_kib(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.id())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
@@ -123,12 +124,12 @@ fn give_second_server_a_release_key(mesh: &mut TestMesh) {
     mesh.settle();
 }
 
-/// Returns the address of the repository on the stand-in.
+/// Returns the address of the repository on the fake GitHub.
 fn address(api: &FakeGithub, reference: &str) -> String {
     format!("git+https://{}/acme/shop.git{reference}", api.address)
 }
 
-/// Waits until the follower has looked for news several more times. `poll_count` counts its requests.
+/// Waits until the follower has polled several more times. `poll_count` counts its requests.
 fn wait_for_more_polls(poll_count: impl Fn() -> usize) {
     let before = poll_count();
     wait("the follower looks again", || (poll_count() >= before + 5).then_some(()));
@@ -185,7 +186,8 @@ fn pushes_are_deployed_or_rolled_back_and_reported_to_github() {
     assert_eq!(api.deployments(), 3);
 }
 
-/// Two servers follow the same branch. Webhooks arrive in any order and number, and some say nonsense.
+/// Two servers follow the same branch. Webhooks arrive in any order and number, and some are
+/// malformed.
 #[test]
 fn webhook_flood_deploys_the_last_push_and_no_commit_twice() {
     let mut mesh = TestMesh::start(2, "1");
@@ -242,10 +244,10 @@ fn webhook_flood_deploys_the_last_push_and_no_commit_twice() {
     assert!(log.contains("following main of"), "{log}");
 }
 
-/// Commit of the releases on the stand-in. No repository needs to have it.
+/// Commit of the releases on the fake GitHub. No repository needs to have it.
 const COMMIT: &str = "0123456789abcdef0123456789abcdef01234567";
 
-/// Runs `baton deploy` for an asset of a release on the stand-in.
+/// Runs `baton deploy` for an asset of a release on the fake GitHub.
 fn deploy_asset(mesh: &TestMesh, api: &FakeGithub, tag: &str, options: &[&str]) -> ExitOutput {
     let (source, address) = (address(api, tag), format!("http://{}/api/v3", api.address));
     let mut command = mesh.command(0, &["deploy", &source, "-g", "web", "--api", &address]);
@@ -338,7 +340,7 @@ fn a_damaged_or_malicious_asset_changes_nothing() {
     }
     assert_eq!(mesh.json(0, "releases").unwrap(), json!([]));
 
-    // A person may know the right checksum better than GitHub.
+    // `--sha256` overrides the checksum that GitHub reports.
     let sum = run(Command::new("sha256sum").arg(&good)).assert_code(0).stdout;
     let sum = sum.split(' ').next().unwrap();
     api.publish("v2", COMMIT);

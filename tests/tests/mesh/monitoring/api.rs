@@ -1,4 +1,5 @@
-//! API as the guide shows it: its description, and a stream of events that goes on after a restart.
+//! The API as the guide shows it: responses match the OpenAPI description, and the event stream
+//! resumes after a restart.
 
 use baton_tests::binaries::find_installed;
 use baton_tests::guide::command;

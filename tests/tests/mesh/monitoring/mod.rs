@@ -1,4 +1,4 @@
-//! Ways to watch a mesh: the web page, `baton top`, the API with its events, and notifications.
+//! Monitoring a mesh: the web page, `baton top`, the API with its events, and notifications.
 
 mod api;
 mod notifications;
@@ -9,7 +9,7 @@ use std::process::Command;
 
 use baton_tests::binaries::{find_installed, run};
 
-/// Runs a script of `tests/browser`. `shell` gives the variables for it.
+/// Runs a script in `tests/browser`, with the environment variables of `shell`.
 fn run_browser_script(shell: Option<Command>, arguments: &[&str]) {
     let Some((chromium, _)) = find_installed("chromium").zip(find_installed("npm")) else { return };
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/browser/run"));

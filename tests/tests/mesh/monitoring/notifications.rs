@@ -13,8 +13,9 @@ use baton_tests::webhook_receiver::{RejectionRule, WebhookReceiver};
 
 const NOTIFICATIONS: &str = include_str!("../../../steps/notifications.txt");
 
-/// Mail server that requires TLS and a password. As `relay`, it requires only TLS. As `broken`, it offers TLS without a certificate. It
-/// writes the subject and the text of each e-mail as one line.
+/// Mail server that prints the subject and text of each e-mail as one line. In the mode `login`, it
+/// requires TLS and a password. As `relay`, it requires only TLS. As `broken`, it offers TLS
+/// without a certificate.
 const MAIL_SERVER: &str = "
 import email, email.policy, ssl, sys, time
 from aiosmtpd.controller import Controller

@@ -6,7 +6,7 @@ use baton_tests::mesh::{TestMesh, wait};
 
 const MONITORING: &str = include_str!("../../../steps/monitoring.txt");
 
-/// Terminal of tmux, with a server of its own.
+/// A tmux terminal with a private tmux server.
 struct Terminal<'a>(&'a TestMesh);
 
 impl Terminal<'_> {

@@ -1,4 +1,5 @@
-//! A key that finishes its own rollouts, through a server that has no key itself.
+//! A remote key promotes and rolls back the rollouts that it started, through a server that has no
+//! key itself.
 
 use baton_tests::mesh::wait;
 

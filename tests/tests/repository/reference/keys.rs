@@ -1,4 +1,5 @@
-//! Pages and JSON schemas of the two configuration files. The keys come from their examples, and the types from their parsers.
+//! Generates the reference pages and JSON schemas of `node.toml` and `baton.toml`. The keys come
+//! from the example files, and the types are found by trying values on the parsers.
 
 use baton_host::config::{Config, ConfigError};
 use baton_spec::service;
@@ -16,10 +17,10 @@ const TYPES: [(&str, &str); 6] = [
     ("object", "{}"),
 ];
 
-/// Tables whose second part is a name that people choose.
+/// Tables whose second segment is a name that the user chooses, as in `[groups.web]`.
 const NAMED_TABLES: [&str; 3] = ["groups", "gates", "notifications"];
 
-/// Tables with a line without which the parser does not look at the other keys.
+/// Tables that need a certain key before the parser checks their other keys.
 const REQUIRED_KEYS: [(&str, &str); 2] =
     [("[groups.web.container]", "engine = 'docker'"), ("[[worker]]", "name = 'mail'")];
 
@@ -38,7 +39,8 @@ struct Key {
     types: Vec<&'static str>,
 }
 
-/// Reads an example file. `takes_type` says whether the parser takes the type of the only value in a file.
+/// Parses an example file. `takes_type` gets a file with a single value, and returns whether the
+/// parser accepts the value's type.
 fn tables(example: &str, takes_type: impl Fn(&str) -> bool) -> Vec<Table> {
     let (mut tables, mut at, mut about) = (vec![Table::default()], 0, Vec::new());
     for line in example.lines() {
@@ -107,7 +109,8 @@ fn page(file: &str, introduction: &str, tables: &[Table]) -> String {
     text
 }
 
-/// Returns the schema of a part of a table, and makes `table` one that has no other parts.
+/// Returns the schema of the property `name` in `table`, and forbids unknown properties there.
+/// `NAME` stands for any name.
 fn property<'a>(table: &'a mut Value, name: &str) -> &'a mut Value {
     table["type"] = json!("object");
     if name == "NAME" {

@@ -1,4 +1,5 @@
-//! Page of the limits that people can meet. Each value comes from its constant.
+//! Generates the page of limits that users can run into. Each value is read from its constant in
+//! the source.
 
 use super::{assert_page_current, source, table};
 use Unit::{Bytes, Count, Seconds};

@@ -1,4 +1,5 @@
-//! The pages in `docs/reference/` are what the code says. `BATON_WRITE_REFERENCE=1 ./check quick reference::` writes them.
+//! Generates pages of `docs/reference/` from the code, and checks that the committed pages are up
+//! to date. `BATON_WRITE_REFERENCE=1 ./check quick reference::` rewrites them.
 
 mod keys;
 mod limits;

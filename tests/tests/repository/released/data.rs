@@ -1,4 +1,5 @@
-//! Data that released commits have written, opened by the present code. `tests/tests/servers/stories/frozen.rs` runs daemons on it.
+//! Opens data that released versions wrote with the current code.
+//! `tests/tests/servers/stories/frozen.rs` runs daemons on the same data.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -41,7 +42,8 @@ fn mesh_file(dir: &Path) -> MeshFile {
     MeshFile::load(dir, node).unwrap().unwrap()
 }
 
-/// Runs a command on a data directory. A daemon that is started this way must fail before it opens a port.
+/// Runs a command on a data directory. A daemon that is started this way must fail before it opens
+/// a port.
 fn run_on(dir: &Path, args: &[&str]) -> ExitOutput {
     run(Command::new(baton()).args(args).args(["--config", "/dev/null", "--data-dir"]).arg(dir))
 }
@@ -52,7 +54,8 @@ fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     paths.lines().map(|path| (path.to_owned(), std::fs::read(path).unwrap())).collect()
 }
 
-/// Compares a state, and the releases of `web1`, with what the released program has shown.
+/// Compares a cluster state, and the releases of `web1`, with the recorded output of the released
+/// binary.
 fn assert_state_intact(frozen: &ReleasedData, cluster: &ClusterState) {
     for (name, group) in cluster.groups() {
         let printed = GroupDocument::from_toml(&cluster.document(name).to_toml()).unwrap();
@@ -63,7 +66,8 @@ fn assert_state_intact(frozen: &ReleasedData, cluster: &ClusterState) {
                 String::new(),
             )
             .unwrap();
-        // From the sixth level on, the order itself goes into the log, and the comparison below tells.
+        // From level 6 on, the command itself goes into the log, so only the comparison below
+        // applies.
         if cluster.level() < Level::SIXTH {
             assert_eq!(
                 cluster.commands_for(&replacement),
@@ -232,7 +236,7 @@ fn assert_opens_intact(frozen: &ReleasedData) {
     Store::open(&frozen.data_dir("lb1")).unwrap().import(file, &[], true).unwrap();
 }
 
-/// This pins the rules of each released level, down to the words of the audit log.
+/// This pins the rules of each released level, including the wording of the audit log.
 #[test]
 fn the_log_of_each_released_level_gives_the_same_state_byte_for_byte() {
     replay(&ReleasedData::unpack(FORMAT_2_COMMIT), Level::LOWEST);
@@ -257,7 +261,7 @@ fn replay(frozen: &ReleasedData, level: Level) {
             _ => {}
         }
     }
-    // A voter stores that an entry is committed only with the next one.
+    // A voter persists that an entry is committed only when it stores the next entry.
     let last = saved.applied();
     if cluster.applied() < last {
         let entry: LogEntry = codec::decode(&disk[&DiskKey::Entry(last)]).unwrap();

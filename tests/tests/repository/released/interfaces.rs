@@ -1,4 +1,6 @@
-//! Each line of `tests/released/COMMIT/interfaces.txt` names something that programs may rely on.
+//! Checks that no released interface has been removed. Each line of
+//! `tests/released/COMMIT/interfaces.txt` names a command, option, key, route or metric that other
+//! programs may rely on.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -12,14 +14,14 @@ use baton_tests::released::{
 };
 use serde_json::Value;
 
-/// The API's test makes sure that this is what the code serves.
+/// Another test checks that this description matches the code.
 const API: &str = include_str!("../../../../docs/openapi.json");
 const EXITS: &str = include_str!("../../../../node/api/src/exit.rs");
 const METRICS: &str = include_str!("../../../../node/src/monitor/metrics.rs");
 
 struct CurrentInterfaces {
     api: Value,
-    /// Lines of the command line's code that begin a field or have a key of JSON.
+    /// Source lines of the CLI that declare a field or contain a JSON key.
     keys: String,
     helps: BTreeMap<String, Option<String>>,
 }
@@ -41,7 +43,8 @@ impl CurrentInterfaces {
             let lines = help.lines().map(str::trim).filter(|line| line.starts_with('-'));
             lines.flat_map(|line| line.split([' ', ',', '[']).take(3)).any(|word| word == option)
         };
-        // An option may be hidden. The first word that the program does not know is in its error, and nothing runs.
+        // An option may be hidden from the help. Pass it along with an invalid option, so that
+        // nothing runs. The error names the first argument that baton does not know.
         self.help(command).is_some_and(is_shown) || {
             let args = command.split(' ').skip(1).chain([option, "1", "--no-such-option"]);
             let output = run(Command::new(baton()).args(args)).assert_code(2);

@@ -1,4 +1,5 @@
-//! The two promises: programs that were written against a released commit keep working, and what it has stored opens.
+//! Checks the two compatibility promises: programs written against a released version keep working,
+//! and data that it stored can still be opened.
 
 mod data;
 mod interfaces;

@@ -1,4 +1,5 @@
-//! Backends as people write them. A real HAProxy says what the changed file means.
+//! Edits HAProxy backends that are written in many styles, and checks the result with a real
+//! HAProxy.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
@@ -47,7 +48,7 @@ impl Drop for HaproxyProcess {
     }
 }
 
-/// Returns the backend, name and address of each server that asks an agent, and the agent's port.
+/// Returns the backend, name, address and agent port of each server that has an agent-check.
 fn agents_of(socket: &Path, haproxy: &mut HaproxyProcess) -> Vec<String> {
     let mut stream = wait("HAProxy answers", || {
         assert_eq!(haproxy.0.try_wait().unwrap(), None, "HAProxy refuses the file");

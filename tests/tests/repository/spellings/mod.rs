@@ -1,4 +1,5 @@
-//! Values as people type them: many spellings of a value give that value, and so does its printed form.
+//! Property tests for the different ways in which users write a value. Every accepted spelling, and
+//! the printed form, must parse to the same value.
 
 mod haproxy;
 mod values;

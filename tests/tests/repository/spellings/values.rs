@@ -1,4 +1,4 @@
-//! Readers of single values, and of the two files in TOML.
+//! Spellings of single values, and of `node.toml` and `baton.toml`.
 
 use baton_base::id::Version;
 use baton_host::config::{Config, LogFormat};
@@ -16,12 +16,13 @@ fn gap() -> impl Strategy<Value = &'static str> {
     select(vec!["", " ", "  "])
 }
 
-/// Returns a text as it is, in small letters or in capitals.
+/// Returns a text unchanged, in lowercase or in uppercase.
 fn in_case(text: &str, case: u8) -> String {
     [text.to_owned(), text.to_lowercase(), text.to_uppercase()][usize::from(case % 3)].clone()
 }
 
-/// Writes a file with a byte order mark, CRLF, empty lines and a comment in Latin-1, each if its switch is on.
+/// Encodes a text as an editor might save it. The flags add a byte order mark, CRLF, empty lines
+/// and a comment in Latin-1.
 fn encode_as_saved(text: &str, [mark, crlf, empty, comment]: [bool; 4]) -> Vec<u8> {
     let part = |is_on: bool, bytes: &'static [u8]| if is_on { bytes } else { b"" };
     let end =

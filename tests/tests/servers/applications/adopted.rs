@@ -1,4 +1,5 @@
-//! Adopted services: what other programs see at their directory, and units that restart together.
+//! Adopted services: what other processes see in the service's directory, and units that restart
+//! together.
 
 use baton_tests::lab::{Lab, LabServer};
 

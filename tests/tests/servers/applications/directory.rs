@@ -1,10 +1,12 @@
-//! The group's directory: what other programs see there, files that stay, and releases without a process.
+//! The group's `directory`: what other processes see there, persistent files, and releases that run
+//! no process.
 
 use baton_tests::lab::Lab;
 
 use super::{allow_quick_restarts, deploy, start_mesh};
 
-/// Service that counts its requests in a SQLite database, and writes into its home directory. It refuses other names than its own.
+/// Service that counts its requests in a SQLite database, and writes into its home directory. It
+/// rejects every host name but `shop.example`.
 const SHOP: &str = r#"
 import http.server, pathlib, sqlite3, ssl, sys
 class Page(http.server.BaseHTTPRequestHandler):
@@ -95,7 +97,8 @@ fn directory_shows_the_current_release_and_keeps_persistent_files() {
     let query = "import sqlite3; print(*sqlite3.connect('/srv/shop/db.sqlite3').execute('select distinct * from visits'))";
     assert_eq!(web.output(&format!("python3 -c \"{query}\"")), "('v1',) ('v2',)");
 
-    // A link of the service must not lead root to make its next database elsewhere.
+    // A symlink that the service has created must not trick root into creating the next database
+    // elsewhere.
     web.output(
         "sudo -u baton-web ln -s /etc/systemd /srv/shop/storage/db && cp /etc/baton/node.toml .",
     );
@@ -152,7 +155,7 @@ fn next_server_copies_the_release_while_the_previous_waits_for_min_healthy() {
     let next = baton_tests::mesh::wait("a server has a draft", || {
         lab.servers().iter().find(|it| it.shell(has_draft).code == 0)
     });
-    // With this second name, no other file can get the inode.
+    // The hard link keeps the inode from being reused by another file.
     next.output("ln /srv/.shop.baton/new/VERSION /srv/drafted");
     first.output("baton rollout show -g web --wait");
     next.output("[ /srv/shop/VERSION -ef /srv/drafted ] && ! test -e /srv/.shop.baton/new");

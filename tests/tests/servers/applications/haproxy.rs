@@ -9,7 +9,8 @@ const CONFIG: &str = "/etc/haproxy/haproxy.cfg";
 const APPLY: &str = "baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg";
 const DIFF: &str = "baton lb haproxy -g web --diff /etc/haproxy/haproxy.cfg";
 
-/// Django answers 400 to a request without one of these names. The load client sends the last one.
+/// Creates a Django project, which responds with 400 unless the host name is in `ALLOWED_HOSTS`.
+/// The load client sends `test`.
 const DJANGO: &str = r#"set -e
 mkdir -p build && cd build && python3 -m django startproject shop .
 printf 'DEBUG = False\nALLOWED_HOSTS = ["shop.example", "127.0.0.1", "test"]\n' >>shop/settings.py
@@ -44,7 +45,8 @@ time.sleep(4)
 http.server.ThreadingHTTPServer(("", int(sys.argv[1])), Handler).serve_forever()
 "#;
 
-/// Configuration that does not descend from Debian's: no stats socket, a mode only in the frontend, and a check in `defaults`.
+/// Configuration that is not based on Debian's: no stats socket, a mode only in the frontend, and a
+/// check in `defaults`.
 const CUSTOM_CONFIG: &str = "global
     zero-warning
 defaults
@@ -80,7 +82,8 @@ fn apply_keeps_django_up_and_reverts_a_check_that_takes_it_down() {
     balancer.output("sleep 4");
     assert_up(balancer, "");
 
-    // A check with the right name is the person's, and stays when the backend is written again.
+    // The admin's check, which sends the right host name, is preserved when the backend is written
+    // again.
     let check = "option httpchk GET /healthz\\n    http-check send hdr Host shop.example";
     balancer.output(&format!("sed -i 's|^backend web$|&\\n    {check}|' {CONFIG}"));
     assert!(balancer.output(APPLY).contains("was written and loaded"));
@@ -103,7 +106,8 @@ fn apply_keeps_django_up_and_reverts_a_check_that_takes_it_down() {
     assert_eq!(balancer.output(&format!("cat {CONFIG}")), before);
     assert_up(balancer, "");
 
-    // The running HAProxy has a backend that the file no longer has, so the old file cannot be loaded.
+    // The running HAProxy has a backend that the file no longer has, so the old file cannot be
+    // loaded.
     balancer.output(&format!("sed -i '/# baton: begin/,/# baton: end/d' {CONFIG}"));
     let stderr = balancer.shell(&format!("{APPLY} --httpchk /healthz")).assert_code(2).stderr;
     assert!(stderr.contains("is written without --httpchk and loaded"), "{stderr}");
@@ -115,7 +119,7 @@ fn apply_keeps_django_up_and_reverts_a_check_that_takes_it_down() {
     assert!(balancer.output(APPLY).contains("backend web was written and loaded"));
     assert_up(balancer, "");
 
-    // The same check by hand.
+    // The admin adds the same failing check by hand.
     let break_it = format!("sed -i 's|^backend web$|&\\n    option httpchk|' {CONFIG}");
     balancer.output(&format!("{break_it} && systemctl reload haproxy"));
     web1.wait_for("baton doctor | grep 'web2: the service is ready, but .* wrong status 400'");
@@ -208,7 +212,7 @@ fn check_stopped_haproxy_is_not_started(balancer: &LabServer) {
     balancer.output("grep 'haproxy = \"/var/run/shop.sock\"' /etc/baton/node.toml");
 }
 
-/// Adds the lines for canaries while a firewall hides an agent.
+/// Applies the configuration for canaries while a firewall blocks one server's agent port.
 fn check_unreachable_agent_warning(lab: &Lab) {
     let firewall = "table inet test { chain input { type filter hook input priority 0; tcp dport 7401 reject with tcp reset; }; }";
     lab["web2"].output(&format!("echo '{firewall}' | nft -f -"));
@@ -222,7 +226,8 @@ fn check_unreachable_agent_warning(lab: &Lab) {
     lab["web2"].output("nft delete table inet test");
 }
 
-/// The only balancer reboots after a warning. HAProxy comes back with `zero-warning`, also before the daemon.
+/// The only balancer reboots after a warning. HAProxy must start with `zero-warning`, even if the
+/// daemon is not running yet.
 fn check_only_balancer_reboot_warning(lab: &Lab) {
     let (balancer, outage) = (&lab["lb1"], "lb1 is the only load balancer of web");
     let timer = include_str!("../../../../packaging/baton-reboot.timer");

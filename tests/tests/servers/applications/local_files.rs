@@ -1,4 +1,5 @@
-//! Files that belong to one server or one release: caches, pid files, and a socket that systemd holds.
+//! Files that belong to one server or one release: caches, pid files, and a socket that systemd
+//! holds.
 
 use super::{allow_quick_restarts, deploy, start_mesh};
 
@@ -26,7 +27,8 @@ fn each_release_has_its_own_cache_and_starts_again_after_a_kill() {
     web.wait_for("curl -sf localhost:8000/.next/cache/starts | grep -x 'built v1v1'");
     web.output("test -e /srv/shop/tmp/pids/worker.pid");
 
-    // A browser has the file of the version before, and asks whether it has changed.
+    // Simulates a browser that has cached the previous version's file, and sends a conditional
+    // request.
     let version = || {
         web.output(
             "curl -sf --remote-time -z cached -o cached localhost:8000/VERSION && cat cached",

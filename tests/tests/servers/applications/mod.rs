@@ -1,4 +1,5 @@
-//! Ordinary applications on booted servers, with baton's default settings. Each test has servers of its own.
+//! Ordinary applications on booted servers, with baton's default settings. Each test has servers of
+//! its own.
 
 mod adopted;
 mod directory;
@@ -12,7 +13,8 @@ mod variables;
 
 use baton_tests::lab::{Lab, LabServer};
 
-/// Starts servers and forms their mesh. All but `lb1` are in the group `web`, with these further settings.
+/// Starts servers and forms their mesh. All but `lb1` are in the group `web`, whose table in
+/// `node.toml` also gets `settings`.
 fn start_mesh(names: &[&str], settings: &str) -> Option<Lab> {
     let lab = Lab::start(names.iter().copied())?;
     lab.install_baton();
@@ -24,12 +26,13 @@ fn start_mesh(names: &[&str], settings: &str) -> Option<Lab> {
     Some(lab)
 }
 
-/// Lets the only server of a group restart, without a long proof.
+/// Allows the only server of a group to restart, and shortens `--min-healthy`.
 fn allow_quick_restarts(server: &LabServer) {
     server.wait_for("baton group set web --allow-downtime --min-healthy 1s");
 }
 
-/// Deploys `/root/build`, with the version in a file, and returns all output. The command must end with this exit code.
+/// Deploys `/root/build`, with the version in a file, and returns all output. The command must end
+/// with this exit code.
 #[track_caller]
 fn deploy(server: &LabServer, version: &str, code: i32) -> String {
     server.put_file("/root/build/VERSION", version);

@@ -1,4 +1,4 @@
-//! Reports of failures quote services, probes, hooks and tasks, but none of their secrets.
+//! Failure reports quote the output of services, probes, hooks and tasks. They must redact secrets.
 
 use super::{allow_quick_restarts, deploy, start_mesh};
 
@@ -10,10 +10,12 @@ credentials = { tls-key = "/etc/shop.key" }
 before_start = ["sh", "-c", "! grep -q hook $BATON_RELEASE_DIR/VERSION || { grep STRIPE /etc/shop.env; exit 1; }"]
 "#;
 
-/// systemd ignores the first two lines, and quotes them. The second value is too short to be replaced.
+/// systemd ignores the first two lines, and quotes them in its log. The second value is too short
+/// to be redacted.
 const VARIABLES: &str = "my.token=s3cr3t-token\nmy.pin=s3cr3\nSTRIPE_KEY='s3cr3t stripe'\n";
 
-/// Prints all secrets. Reports shorten a probe's line in the middle of the first one.
+/// Prints all secrets. The padding makes reports truncate a probe's line in the middle of the first
+/// secret.
 const LEAK: &str =
     "printf '%0190d %s %s ' 0 \"$STRIPE_KEY\" $LEASE; cat $CREDENTIALS_DIRECTORY/tls-key";
 
@@ -67,7 +69,7 @@ fn no_report_quotes_a_secret() {
     server.shell("grep -c s3cr3 /var/lib/baton/state.redb").assert_code(1);
     assert!(server.output("baton logs -g web --lines 300").contains("s3cr3t stripe"));
 
-    // What the command has printed is not kept for a service that is stopped.
+    // The output of `env_command` is deleted when the service stops.
     server.output("systemctl stop baton-web");
     server.wait_for("! ls /run/baton-env/baton-web*");
 }

@@ -1,4 +1,5 @@
-//! The stop signal: the main process gets it first, the others after its end, and each release has its own time.
+//! Stopping a service. The main process gets the stop signal first, and the other processes get it
+//! after the main one has exited. Each release has its own stop signal and timeout.
 
 use std::time::{Duration, Instant};
 
@@ -37,7 +38,7 @@ fn celery_jobs_finish_during_a_deployment() {
     web1.put_file("/root/build/jobs.py", JOBS);
     deploy(web1, "v1", 0);
     lab.start_balancer();
-    // Both workers are busy all the time, so each gets its signal in a job.
+    // Both workers are always busy, so each gets its signal in the middle of a job.
     web1.output("cd build && python3 -Bc 'import jobs; [jobs.report.delay() for _ in range(200)]'");
     balancer.wait_for("[ $(redis-cli get started-v1) -ge 2 ]");
     deploy(web1, "v2", 0);
@@ -48,7 +49,8 @@ fn celery_jobs_finish_during_a_deployment() {
     assert_eq!(started, finished);
 }
 
-/// Process that records its start and each signal, and needs `$2` seconds after the first one. With a port, it also serves.
+/// Process that records its start and each signal, and needs `$2` seconds after the first one. With
+/// a port, it also serves.
 const PROCESS: &str = r#"
 import http.server, signal, sys, threading, time
 name, version, stop = sys.argv[1], open("VERSION").read(), threading.Event()
@@ -64,7 +66,8 @@ time.sleep(int(sys.argv[2]))
 record("finished")
 "#;
 
-/// Deploys a service and a worker that need this many seconds to end. `wrapper` stands for their command as `CMD`.
+/// Deploys a service and a worker that need `seconds` to exit. `wrapper` is a shell script in which
+/// `CMD` stands for their command.
 fn deploy_with(server: &LabServer, version: &str, seconds: u32, wrapper: &str, stop: &str) {
     let command = |args: &str| {
         let script = wrapper.replace("CMD", &format!("python3 process.py {args}"));
@@ -108,7 +111,8 @@ fn each_process_gets_the_stop_signal_and_timeout_of_its_own_release() {
     deploy_with(server, "v4", 600, "exec CMD", "stop_timeout = '3s'");
     assert_events(server, "v3", &["started", "SIGTERM", "finished"]);
 
-    // The units have the settings of their own release again, also for a stop that is not baton's.
+    // The units return to the stop settings of their own release, which also apply when something
+    // other than baton stops them.
     for unit in ["baton-web", "baton-web:worker-jobs"] {
         server.wait_for(&format!("systemctl show --property=TimeoutStopUSec {unit} | grep =3s"));
     }

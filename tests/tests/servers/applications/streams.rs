@@ -15,7 +15,8 @@ command = ["node", "server.js", "${port}"]
 http = "http://127.0.0.1:${port}/"
 "#;
 
-/// Service that sends its version to each stream every second, and closes the streams at its stop signal.
+/// Service that sends its version to each stream every second, and closes the streams at its stop
+/// signal.
 const SERVER: &str = r#"
 const version = require("fs").readFileSync("VERSION", "utf8"), streams = new Set();
 const server = require("http").createServer((request, response) => {
@@ -37,7 +38,8 @@ process.on("SIGTERM", () => {
 server.listen(process.argv[2]);
 "#;
 
-/// Five WebSockets and an event stream, which reconnect as browsers do. Each keeps its last message in a file of its own.
+/// Five WebSockets and an event stream, which reconnect as browsers do. Each keeps its last message
+/// in a file of its own.
 const CLIENTS: &str = r#"
 const fs = require("fs"), WebSocket = require("ws");
 const heard = (name) => (text) => fs.writeFileSync(`/tmp/heard/${name}`, `${text}`.match(/v\d/)[0] + "\n");
@@ -78,7 +80,8 @@ fn websocket_service_deploys_restarts_and_rolls_back_without_a_failed_request() 
 
     let client = LoadClient::browse((balancer.address, 80).into(), 20);
     web1.put_file("/root/build/VERSION", "v2");
-    // The running release says how long a drain takes, so the first rollout still has the default.
+    // The drain timeout comes from the running release, so the first rollout still uses the
+    // default.
     web1.put_file("/root/build/baton.toml", format!("{RELEASE}[drain]\ntimeout = '2s'\n"));
     web1.output("baton group set web --min-healthy 2s");
     let output = command(GUIDE, "baton deploy").run(&lab).assert_code(0).stdout;

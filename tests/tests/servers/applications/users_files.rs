@@ -1,4 +1,5 @@
-//! baton as root among the files of others: links, mounts, a full disk, and changes of `node.toml`.
+//! baton runs as root in directories that other users control. These tests cover symlinks, mounts,
+//! a full disk, and changes to `node.toml`.
 
 use baton_tests::lab::LabServer;
 
@@ -20,7 +21,7 @@ const CONVERTED: &str = r#"{"user": "www-data", "show_release": false, "workers"
     "unit": "other.service", "was_enabled": true, "command": ["sleep", "600"], "env": {},
     "stop_signal": 15, "stop_seconds": 5, "lines": ["LimitNOFILE=4096"]}}"#;
 
-/// Settings of a group that has run with none but its port. Together they have each key.
+/// Changes to a group that has only its port set. Together they cover every key of the schema.
 const CHANGES: [&str; 20] = [
     "directory = '/srv/shop'",
     "directory = '/srv/shop'\npersist = ['uploads', 'db.sqlite3']",
@@ -44,7 +45,8 @@ const CHANGES: [&str; 20] = [
     "unit = 'other.service'\ndirectory = '/srv/other'\nshow_release = true",
 ];
 
-/// Returns the keys of the table that has `second_port`.
+/// Returns the keys of a group's table in the schema. That table is recognized by its key
+/// `second_port`.
 fn group_keys(schema: &serde_json::Value) -> Option<Vec<String>> {
     let fields = schema.as_object()?;
     match fields.contains_key("second_port") {
@@ -53,7 +55,7 @@ fn group_keys(schema: &serde_json::Value) -> Option<Vec<String>> {
     }
 }
 
-/// Restarts the daemon with these settings, and waits until it has looked at the service.
+/// Restarts the daemon with these settings, and waits until it has polled the service.
 fn configure(server: &LabServer, settings: &str) {
     let port = if settings.contains("vars") { "" } else { "vars = { port = '8000' }" };
     server.put_file("/etc/baton/node.toml", format!("[groups.web]\n{port}\n{settings}\n"));
@@ -83,7 +85,7 @@ fn no_change_of_node_toml_restarts_a_service_without_a_permit() {
     web.put_file("/etc/baton/web.converted.json", CONVERTED);
     for change in CHANGES {
         configure(web, change);
-        // A restart that must not happen would follow the first look at once.
+        // An unwanted restart would follow the first poll immediately.
         std::thread::sleep(std::time::Duration::from_secs(1));
         assert_eq!(process(), before, "{change}");
     }
@@ -149,7 +151,7 @@ fn a_service_with_a_database_cannot_choose_what_is_mounted_for_it() {
     web.output("! curl -sf localhost:8000/media/key && ! ls /var/lib/baton/releases/shop/*/tree/{media,db.sqlite3}");
     assert_eq!(web.output("stat -c '%a %U %G' /srv/shop"), "755 root root");
 
-    // The views can be made again.
+    // baton recreates its views of the releases if they are deleted.
     web.output("rm -rf /srv/.shop.baton");
     deploy(web, "v2", 0);
     web.output("grep v2 /srv/shop/VERSION && grep visits /srv/shop/db.sqlite3");

@@ -1,4 +1,5 @@
-//! Files of variables as people write them, and mistakes that are refused before the service stops.
+//! Environment files as admins write them, and mistakes that baton rejects before it stops the
+//! service.
 
 use baton_tests::lab::LabServer;
 

@@ -1,4 +1,4 @@
-//! Services that crash after they have been proven.
+//! Services that crash only after they have been healthy for `--min-healthy`.
 
 use baton_tests::webhook_receiver::WebhookReceiver;
 

@@ -1,11 +1,11 @@
-//! Failures that all servers share.
+//! A database outage, which makes the probes of all servers fail at once.
 
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
 use super::{EIGHT_SERVERS, Shop, THREE_SERVERS, wait_until};
 
-/// Stops the database for half a minute, in which `status` must say so.
+/// Stops the database for 30 s, and checks that `baton status` reports the failing probes.
 fn simulate_outage(shop: &Shop) {
     shop.stop_database();
     sleep(Duration::from_secs(30));

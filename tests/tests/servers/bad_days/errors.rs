@@ -1,4 +1,4 @@
-//! Releases that pass their probe, and fail their users.
+//! Releases that pass their probe, but fail real requests.
 
 use std::thread::scope;
 

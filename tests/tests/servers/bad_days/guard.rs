@@ -1,4 +1,5 @@
-//! Releases on two servers whose front page is well, and whose other pages only users ask for.
+//! The error guard, with releases on two servers whose front page works, and whose other pages fail
+//! only for real users.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -6,7 +7,8 @@ use std::time::Duration;
 use super::site::{SiteFixture, TestBalancer};
 use super::wait_until;
 
-/// Sends requests from `lb1` in the background, with this pause in between. Each may take a minute, and writes its status into a file.
+/// Sends requests from `lb1` in the background, `pause` seconds apart. Each request may take a
+/// minute, and appends its status to `/root/{name}`.
 fn start_requests(site: &SiteFixture, name: &str, path: &str, pause: f64) {
     let line = format!(
         "for n in {{1..300}}; do curl -so /dev/null -m 60 -w '%{{http_code}}\\n' localhost{path} & sleep {pause}; done >>/root/{name}"
@@ -77,7 +79,7 @@ fn past_incident_masks_no_errors_and_cold_start_with_long_polls_passes(front: Te
     users.finish();
 }
 
-/// Makes a test for each balancer.
+/// Turns each function into two tests: one behind nginx, and one behind HAProxy.
 macro_rules! behind_both {
     ($($test:ident),*) => {
         mod nginx { $(#[test] fn $test() { super::$test(super::TestBalancer::Nginx) })* }

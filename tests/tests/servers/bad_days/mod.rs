@@ -1,4 +1,4 @@
-//! Bad releases, a lost database and dead servers.
+//! Failure scenarios: bad releases, an unreachable database, and dead servers.
 
 mod crashes;
 mod database;

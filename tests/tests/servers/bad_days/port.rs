@@ -1,4 +1,4 @@
-//! Programs of the server that have the port of a group.
+//! Another process on the server listens on the port of a group.
 
 use baton_tests::lab::Lab;
 
@@ -33,12 +33,13 @@ fn rollout_does_not_finish_while_another_process_has_the_port() {
     assert!(output.contains("port 8000 belongs to busybox (process"), "{output}");
     assert!(output.contains("old.service"), "{output}");
 
-    // The correction replaces the rollout that has never got ready.
+    // A fixed release replaces the rollout that never became ready.
     web.output("systemctl stop old");
     deploy("v2", SLOW_RELEASE, 0);
     assert_eq!(web.output("curl -s localhost:8000"), "v2");
 
-    // A daemon that finds the service running must not take it out of use.
+    // A daemon that starts while the service is running must not take the service out of the
+    // balancer.
     web.output("sed -i s/8000/8001/ /etc/baton/node.toml");
     web.output("systemd-run --unit front busybox httpd -f -p 8001 -h /srv/old");
     web.output("systemctl restart baton");

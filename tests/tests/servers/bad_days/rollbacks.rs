@@ -1,4 +1,4 @@
-//! Rollbacks past servers that are dead or hang.
+//! Rollbacks while some servers are dead or hang.
 
 use std::thread::scope;
 use std::time::{Duration, Instant};
@@ -44,7 +44,7 @@ fn rollback_finishes_with_one_dead_server_and_with_three() {
     }
     users.finish();
 
-    // The first dead server has missed both rollbacks, and the others only the way from v1 to v2.
+    // The first dead server has missed both rollbacks, and the others only the one from v1 to v2.
     doomed[..3].iter().for_each(|it| it.power_on());
     wait_until(120, "the returned servers catch up", || shop.servers_running("v2").len() == 8);
 }

@@ -1,4 +1,4 @@
-//! Site in the README's setup: a laptop, two servers, a balancer, and default settings.
+//! Test fixture with the README's setup: a laptop, two servers, a balancer, and default settings.
 
 use baton_tests::client::LoadClient;
 use baton_tests::lab::{Lab, LabServer};
@@ -11,8 +11,8 @@ command = ["python3", "app.py", "${port}"]
 http = "http://127.0.0.1:${port}/up"
 "#;
 
-/// Service whose probe always passes. Its release defines `front` for `/`, and `page` for all other pages. Each returns a status, and
-/// perhaps the target of a redirect.
+/// Service whose probe always passes. Its release defines `front` for `/`, and `page` for all other
+/// pages. Each returns a status, and perhaps the target of a redirect.
 const APP: &str = r#"
 import os, random, sys, time
 from http.server import *
@@ -53,7 +53,8 @@ pub enum TestBalancer {
 pub struct SiteFixture(pub Lab);
 
 impl SiteFixture {
-    /// Creates the group with these options. It has no release yet, and no site of nginx leads to it.
+    /// Creates the group with these options. It has no release yet, and the balancer does not route
+    /// to it.
     pub fn without_release(front: TestBalancer, options: &str) -> Option<Self> {
         let site = Self(Lab::start(["laptop", "web1", "web2", "lb1"])?);
         site.0.set_up_laptop_with_servers(&["web1", "web2", "lb1"]);
@@ -85,13 +86,15 @@ impl SiteFixture {
         &self.0["laptop"]
     }
 
-    /// Runs `baton` on the laptop, and returns all output. The command must end with this exit code.
+    /// Runs `baton` on the laptop, and returns all output. The command must end with this exit
+    /// code.
     #[track_caller]
     pub fn baton(&self, args: &str, code: i32) -> String {
         self.laptop().run_as_user(&format!("baton {args} 2>&1")).assert_code(code).stdout
     }
 
-    /// Writes a release with these lines of Python, and these further lines of `baton.toml`.
+    /// Writes a release whose `release.py` contains `python`, and whose `baton.toml` ends with
+    /// `toml`.
     pub fn write_release(&self, version: &str, python: &str, toml: &str) {
         self.laptop().put_in_project("baton.toml", &format!("{RELEASE}{toml}"));
         self.laptop().put_in_project("app.py", APP);
@@ -108,7 +111,7 @@ impl SiteFixture {
         LoadClient::browse_at((self.0["lb1"].address, 80).into(), path, per_second)
     }
 
-    /// Returns the version that each of the two servers answers with.
+    /// Returns the versions that the two servers serve, separated by a space.
     pub fn running_versions(&self) -> String {
         self.0["lb1"]
             .output("for n in 1 2; do curl -s web$n:8000/up | sed 's/.*>//'; echo; done | xargs")

@@ -1,4 +1,5 @@
-//! Releases whose probe passes, and whose pages baton asks for before any user does.
+//! The visit: baton requests the pages of a new release before any user does. The releases here
+//! pass their probe.
 
 use super::site::{SiteFixture, TestBalancer};
 use super::wait_until;
@@ -58,7 +59,8 @@ fn slow_first_response_redirects_and_4xx_do_not_stop_a_release() {
 #[test]
 fn a_database_that_fails_for_all_servers_is_not_blamed_on_the_release() {
     let Some(site) = SiteFixture::start(TestBalancer::Nginx) else { return };
-    // The database fails when the first new instance starts, which then waits for that.
+    // The first new instance waits for `/etc/go`, so that the database fails exactly while it
+    // starts.
     site.write_release("v2", "while not os.path.exists('/etc/go'): time.sleep(0.1)", "");
     site.baton("deploy --version v2 --no-wait", 0);
     let show = || site.baton("rollout show", 0);
@@ -133,7 +135,7 @@ fn waiting_commands_and_logs_show_the_cause() {
     );
 
     let output = site.baton("group create web --servers web2", 4);
-    // A service that takes long to crash first only refuses connections.
+    // If the service is slow to crash, the first lines only report refused connections.
     let mut lines = output.lines().filter(|line| line.starts_with("web2 does not serve yet: "));
     assert!(lines.any(|it| it.contains("/etc/needed")), "{output}");
 }

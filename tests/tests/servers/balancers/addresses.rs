@@ -4,7 +4,7 @@ use baton_tests::lab::{Lab, LabServer};
 
 use super::nginx::{deploy, start_mesh};
 
-/// Service that tells its version and its server.
+/// Service that responds with its version and its host name.
 const SERVICE: &str = r#"
 service = "shop"
 run.command = ["node", "-e", "require('http').createServer((_, it) => it.end(fs.readFileSync('VERSION') + ' ' + os.hostname() + '\\n')).listen(process.argv[1])", "${port}"]
@@ -13,7 +13,8 @@ ready.http = "http://127.0.0.1:${port}/"
 
 const SITE: &str = "/etc/nginx/sites-enabled/default";
 
-/// Returns the answer to each of 60 requests, whose header has a number in place of `$n`.
+/// Sends 60 requests with `header`, in which `$n` is a different number each time. Returns the
+/// response bodies.
 fn responses(server: &LabServer, header: &str) -> Vec<String> {
     let all = server.output(&format!(
         "for n in $(seq 10 69); do curl -sf -H \"{header}\" localhost || exit; done"
@@ -25,7 +26,8 @@ fn responses(server: &LabServer, header: &str) -> Vec<String> {
 fn two_balancers_use_reachable_addresses_and_pick_the_same_canary_users() {
     let Some(lab) = Lab::start(["web1", "web2"]) else { return };
     let (web1, web2) = (&lab["web1"], &lab["web2"]);
-    // A second address on the lab's own link stands for the public one. Only the daemon's port is open there.
+    // A second address on the lab's own link stands for the public one. Only the daemon's port is
+    // open there.
     for (server, public) in [(web1, "203.0.113.1"), (web2, "203.0.113.2")] {
         server.output(&format!(
             "ip address add {public}/24 dev eth0 && nft add table inet f && nft 'add chain inet f i {{ type filter hook input priority 0; }}' && \

@@ -11,7 +11,8 @@ use crate::shop::{Shop, THREE_SERVERS, assert_none_failed, wait_until};
 
 const REQUESTS_MIN: u64 = 20_000;
 
-/// Ends the daemon in a drain, for longer than a server waits for a reading.
+/// Kills the daemon during a drain, and keeps it down for longer than a server waits for a report
+/// from the balancer.
 const KILL_IN_A_DRAIN: &str = "timeout 60 sh -c 'until baton rollout show -g web | grep -q drain; do sleep 0.05; done' \
                                && systemctl kill --signal KILL --kill-who main baton && systemctl stop baton && sleep 15 && systemctl start baton";
 

@@ -1,4 +1,4 @@
-//! HAProxy and nginx, with a node beside them.
+//! HAProxy and nginx on a server that also runs the baton daemon.
 
 mod addresses;
 mod conformance;
@@ -10,7 +10,7 @@ use baton_tests::lab::Lab;
 
 const NGINX_GUIDE: &str = include_str!("../../../steps/nginx.txt");
 
-/// Sets nginx up on `lb1`, as the page says.
+/// Sets up nginx on `lb1` by following the guide.
 fn start_nginx(lab: &Lab) {
     lab["lb1"].output("rm /etc/nginx/sites-enabled/default && systemctl enable --now nginx");
     all_steps(NGINX_GUIDE).iter().for_each(|step| step.follow(lab, 0));

@@ -1,4 +1,4 @@
-//! Sites behind nginx's `include`.
+//! An admin's nginx sites that `include` the files which baton writes.
 
 use baton_tests::client::LoadClient;
 use baton_tests::lab::{Lab, LabServer};
@@ -13,7 +13,8 @@ command = ["gunicorn", "--threads", "4", "--bind", "0.0.0.0:${port}", "shop.wsgi
 http = "http://127.0.0.1:${port}/"
 "#;
 
-/// Project as Django makes it, with one page that tells how it was reached.
+/// Creates a default Django project with one page, which shows the request's URL and its
+/// `X-Forwarded-For`.
 const PROJECT: &str = r#"
 mkdir build && cd build && django-admin startproject shop .
 printf '%s\n' 'DEBUG = False' 'ALLOWED_HOSTS = ["shop.example", "127.0.0.1"]' >>shop/settings.py
@@ -56,7 +57,8 @@ http = "http://127.0.0.1:${port}/"
 timeout = "20s"
 "#;
 
-/// Service that listens only for its own machine, and tells each WebSocket the name by which it has come.
+/// Service that listens only on loopback, and replies on each WebSocket with its version and the
+/// `Host` header.
 const CHAT_SERVER: &str = r#"
 const version = require("fs").readFileSync("VERSION", "utf8");
 const server = require("http").createServer((request, response) => request.resume().on("end", () => response.end(version)));
@@ -65,7 +67,7 @@ new (require("ws").Server)({ server }).on("connection", (socket, request) =>
 server.listen(process.argv[2], "127.0.0.1");
 "#;
 
-/// Asks over one WebSocket as soon as the file `ask` exists.
+/// Opens one WebSocket, and sends on it as soon as the file `/root/ask` exists.
 const CHAT_CLIENT: &str = r#"
 const fs = require("fs"), socket = new (require("ws"))("ws://127.0.0.1/", { headers: { Host: "chat.example" } });
 socket.on("open", () => { fs.writeFileSync("/root/open", ""); setInterval(() => fs.existsSync("/root/ask") && socket.send("?"), 100); });
@@ -140,7 +142,7 @@ fn django_site_keeps_its_upstream_host_header_and_logs() {
     let logged = lb1.output("cd /var/log/nginx && grep -o '?[a-z]*.example' access.log shop.log");
     assert_eq!(logged, "access.log:?other.example\nshop.log:?shop.example");
 
-    // A person's mistake keeps nginx from following, so no server may go.
+    // An admin's syntax error keeps nginx from reloading, so no server may be taken out of service.
     lb1.output(&format!("echo unfinished >>{file}"));
     web1.wait_for("baton doctor | grep 'nginx -t fails'");
     web1.shell("baton deploy ./build --version v2 --timeout 8s").assert_code(7);
@@ -185,7 +187,8 @@ fn single_server_with_two_slots_fails_no_request_and_drains_its_websockets() {
     assert_eq!(web1.output("curl -s localhost"), "v2");
     assert_none_failed(users);
 
-    // The shutdown takes the only server out. nginx must serve after the boot although the daemon does not start.
+    // The shutdown takes the only server out. nginx must serve after the boot although the daemon
+    // does not start.
     web1.output("systemctl enable nginx");
     deploy(web1, "v4", "");
     web1.output("echo 'typo = 1' >>/etc/baton/node.toml");

@@ -1,4 +1,5 @@
-//! Kinds of sites that people have, with nginx itself as the judge of baton's advice.
+//! Common kinds of nginx sites. The tests apply the edits that baton suggests, and check the result
+//! against a real nginx.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ run.command = ["node", "server.js", "${port}"]
 ready.http = "http://127.0.0.1:${port}/"
 "#;
 
-/// Service that tells what it has got, or fails in the way that the path names.
+/// Service that echoes the path and the headers of a request, or fails in the way that the path
+/// names.
 const ECHO_SERVER: &str = r#"
 require("http").createServer((request, response) => {
   if (request.url.includes("break")) return request.socket.destroy();
@@ -24,7 +26,7 @@ require("http").createServer((request, response) => {
 }).listen(process.argv[2], "127.0.0.1");
 "#;
 
-/// Lines for the block `http`.
+/// Directives for the `http` block.
 const HTTP_BLOCK: &str = r#"
 upstream app { server 127.0.0.1:8000 fail_timeout=0; }
 upstream legacy { server localhost:8000 max_fails=0; }
@@ -35,7 +37,8 @@ map $host $tenant { default main; }
 map $http_upgrade $upgrading { default upgrade; '' close; }
 "#;
 
-/// Sites after the samples of the projects that they are named for. Each gets its requests below `/a/`. `LOG` is a file of its own.
+/// Sites modeled on the sample configurations of the projects that they are named after. Each gets
+/// its requests below `/a/`. `LOG` is replaced with the site's own log file.
 const SITES: [(&str, &str); 16] = [
     ("bare", "location / { proxy_pass http://127.0.0.1:8000; }"),
     ("debian", "location / { include proxy_params; proxy_pass http://127.0.0.1:8000; }"),
@@ -97,7 +100,7 @@ const SITES: [(&str, &str); 16] = [
     ("variable", "set $backend app; location / { proxy_pass http://$backend$request_uri; }"),
 ];
 
-/// Headers that the guide names as those of the include for a whole location.
+/// Headers that the include for a whole location sets, according to the guide.
 const ADDED_HEADERS: [&str; 6] =
     ["host", "x-forwarded-host", "x-forwarded-proto", "x-forwarded-for", "x-real-ip", "connection"];
 
@@ -121,7 +124,8 @@ fn write_sites(server: &LabServer, change: impl Fn(&str) -> String) {
     }
 }
 
-/// Asks each site, and returns what the service has got, and the redirect as the client gets it.
+/// Sends a request to each site. Returns the path and headers that the service has received, and
+/// the redirect that the client has received.
 fn probe_sites(server: &LabServer) -> BTreeMap<&'static str, Vec<String>> {
     let probe = |(number, (name, _)): (usize, &(&'static str, _))| {
         let request = format!(
@@ -135,7 +139,8 @@ fn probe_sites(server: &LabServer) -> BTreeMap<&'static str, Vec<String>> {
     SITES.iter().enumerate().map(probe).collect()
 }
 
-/// Makes one edit, such as "after `listen 80;` (/a/file:3), add:  gzip on;". The lines keep their numbers.
+/// Applies one suggested edit, such as "after `listen 80;` (/a/file:3), add: gzip on;". Line
+/// numbers do not change.
 fn apply_edit(server: &LabServer, edit: &str) {
     let (verb, rest) = edit.split_once(" `").unwrap();
     let (old, rest) = rest.split_once("` (").unwrap();
@@ -151,7 +156,7 @@ fn apply_edit(server: &LabServer, edit: &str) {
     server.put_file(file, lines.join("\n") + "\n");
 }
 
-/// Follows the advice of `--apply` until there is none, and returns all that it has said.
+/// Applies the edits that `--apply` suggests until it suggests none. Returns all of its warnings.
 fn apply_suggested_edits(server: &LabServer) -> String {
     let mut output = String::new();
     for _ in 0..4 {
@@ -226,7 +231,7 @@ fn common_sites_keep_paths_headers_and_logs_and_their_failures_are_counted() {
     web.wait_for("test $(grep -c marked /var/log/nginx/discourse.log) -ge 5");
     assert_eq!(web.output(logged), all);
 
-    // A person puts the include for a whole location where the line `proxy_pass` was.
+    // The admin replaces `proxy_pass` with the include for a whole location.
     write_sites(web, |lines| {
         let usual = ["proxy_pass http://app;", "proxy_pass http://127.0.0.1:8000;"];
         let fits = !lines.contains("proxy_http_version") && !lines.contains("if (");
@@ -286,7 +291,7 @@ fn nginx_starts_after_a_log_format_rename_and_hidden_errors_are_reported() {
     web.output("curl -sf localhost/marked && systemctl stop nginx");
     assert_eq!(web.output("grep marked /var/log/nginx/shop.log"), "200 GET /marked HTTP/1.1");
 
-    // Version 0.4 has left such a line.
+    // baton 0.4 writes such a line, which may still be there after an upgrade.
     web.output("echo 'access_log /var/log/nginx/shop.log short;' >>/etc/nginx/baton/web.conf && rm /etc/nginx/baton/web.servers");
     web.output("! nginx -t && systemctl start baton");
     web.wait_for("nginx -t && systemctl start nginx");

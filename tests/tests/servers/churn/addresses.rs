@@ -34,7 +34,7 @@ fn mesh_survives_new_addresses_and_a_clone_does_not_displace_its_original() {
     shop.deploy("v2", "", "", 0);
     assert_eq!(shop.servers_running("v2"), THREE_SERVERS[..3]);
 
-    // An address that the server does not have is not taken for a firewall.
+    // `baton doctor` must not mistake a wrong `advertise` address for a firewall.
     let wrong = format!("{}50:7400", shop.0.host_address());
     original.output(&format!(
         "sed -i \"1i advertise = ['{wrong}']\" /etc/baton/node.toml && systemctl restart baton"

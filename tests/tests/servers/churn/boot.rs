@@ -1,4 +1,4 @@
-//! Servers that were off, cut off or restored.
+//! Servers that return after a power cut, a network cut, or a restore from a backup.
 
 use std::time::Instant;
 
@@ -14,7 +14,8 @@ fn server_catches_up_on_a_missed_rollback_and_a_minority_serves_after_power_loss
     );
     shop.deploy("v2", "", "", 0);
 
-    // A server that is not known to be silent can get a permit, and the rollback then waits for it.
+    // A server that is not yet known to be unreachable can get a permit, and the rollback would
+    // then wait for it.
     web4.cut_power();
     shop.wait_for_status("web1", "no answer from web4");
     shop.baton("rollback", 0);
@@ -27,7 +28,7 @@ fn server_catches_up_on_a_missed_rollback_and_a_minority_serves_after_power_loss
     let starts = web4.output("journalctl --boot --unit baton-web | grep -c 'Starting gunicorn'");
     assert_eq!(starts, "1", "the release that was rolled back has started");
 
-    // Behind a cut network, the old release has gone on running.
+    // While its network is cut, the server keeps running the old release.
     web4.cut_network();
     shop.wait_for_status("web1", "no answer from web4");
     shop.baton("rollback --to v2", 0);

@@ -1,4 +1,4 @@
-//! A day of a group that grows and shrinks, in a few minutes.
+//! One day of a group that grows and shrinks, compressed into a few minutes.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
@@ -20,7 +20,8 @@ impl Shop {
         );
     }
 
-    /// Lets something happen to `server`. Only until HAProxy has noticed that may requests fail.
+    /// Injects a fault into `server`, and returns a new load client. Requests may fail only until
+    /// HAProxy has noticed the fault.
     #[track_caller]
     fn inject_fault(
         &mut self,
@@ -42,7 +43,7 @@ impl Shop {
         next
     }
 
-    /// Waits until HAProxy sends nothing to a place at which `server` no longer answers.
+    /// Waits until HAProxy sends nothing to an address at which `server` has stopped responding.
     #[track_caller]
     fn wait_until_haproxy_notices(&self, server: &str) {
         let line =
@@ -114,7 +115,7 @@ fn a_group_grows_loses_servers_and_shrinks_while_five_deployments_arrive() {
     assert_eq!(Vec::from_iter(since(rolled_back).filter(|it| it.version == "v4")).len(), 0);
     assert_eq!(BTreeSet::from_iter(since(at_rest).map(|it| it.server.as_str())), living.into());
 
-    // The token has outlived those who left.
+    // The token stays valid after servers that joined with it have left.
     command(PAGE, "baton server remove").follow(&shop.0, 0);
     shop.grow(&["web9"], &token);
     shop.wait_for_balancer_servers(&["web1", "web2", "web6", "web7", "web9"]);

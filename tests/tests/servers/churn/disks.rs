@@ -1,4 +1,4 @@
-//! Disks without room.
+//! Disks that run out of space or inodes.
 
 use crate::shop::{Shop, THREE_SERVERS};
 

@@ -1,4 +1,4 @@
-//! Servers that come and go while nobody is there.
+//! Servers that join, leave, fail and return while no admin intervenes.
 
 mod addresses;
 mod boot;

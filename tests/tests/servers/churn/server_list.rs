@@ -1,4 +1,5 @@
-//! Servers that HAProxy gets by itself, and those that it must not get.
+//! HAProxy's server list: the servers that baton adds automatically, and those that it must not
+//! add.
 
 use baton_tests::guide::command;
 

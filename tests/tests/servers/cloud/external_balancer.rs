@@ -1,4 +1,4 @@
-//! `--behind`: nginx on each server.
+//! `--behind`: an external balancer sends to an nginx on each server, which baton configures.
 
 use baton_tests::guide::command;
 use baton_tests::lab::Lab;
@@ -110,7 +110,8 @@ fn guard_waits_for_the_external_balancer_to_drop_and_to_readd_a_server() {
         &format!("{RELEASE}[drain]\nbalancer_delay = '3s'\nreturn_delay = '20s'\n"),
     );
     deploy(&lab, "v1", 0);
-    // The balancer needs longer than the delay, so that only the arriving requests keep the server up.
+    // The balancer reacts more slowly than `balancer_delay`, so only the requests that still arrive
+    // delay the reboot.
     configure_balancer(&lab, (&FOUR, 80), ["/baton-health", "inter 3s fall 3 rise 5"]);
     start_users(&lab);
     run_on_laptop(&lab, "! baton group create web --front-port 81 --yes", 0);

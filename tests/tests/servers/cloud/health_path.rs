@@ -1,4 +1,4 @@
-//! Balancers that send to the service's own port.
+//! External balancers that send directly to the service's port, and poll a health path.
 
 use baton_tests::binaries::find_installed;
 use baton_tests::lab::laptop::LAPTOP;

@@ -1,4 +1,5 @@
-//! Groups behind a balancer on the machine `cloud`, which has no baton. HAProxy there never repeats a request.
+//! Groups behind an external balancer: HAProxy on the machine `cloud`, which does not run baton. It
+//! never retries a request, so each failure reaches the client.
 
 mod external_balancer;
 mod health_path;
@@ -20,7 +21,8 @@ command = ["node", "shop.js", "${port}"]
 http = "http://127.0.0.1:${port}/ready"
 "#;
 
-/// Service that answers with its version, and at `/who` with what it knows of the client. The version `bad` fails one order in five.
+/// Service that answers with its version, and at `/who` with what it knows of the client. The
+/// version `bad` fails one order in five.
 const SHOP: &str = r#"
 const version = require("fs").readFileSync("VERSION", "utf8");
 let orders = 0;
@@ -32,7 +34,8 @@ server.keepAliveTimeout = 600000;
 server.listen(process.argv[2]);
 "#;
 
-/// Four users who order by GET and POST, for ten minutes at most. They keep the number of each answer in a file.
+/// Four simulated users who send GET and POST requests for at most ten minutes. They write a count
+/// for each distinct response to `/tmp/counts`.
 const USERS: &str = r#"
 const http = require("http"), fs = require("fs"), agent = new http.Agent({ keepAlive: true }), counts = {};
 const ask = method => new Promise(done => http.request("http://127.0.0.1/order", { method, agent }, answer => {
@@ -45,7 +48,8 @@ for (const method of ["GET", "POST", "GET", "POST"]) (async () => {
 setInterval(() => { fs.writeFileSync("/tmp/counts.new", JSON.stringify(counts)); fs.renameSync("/tmp/counts.new", "/tmp/counts"); }, 200);
 "#;
 
-/// Starts these servers in a mesh, `cloud`, the `extra` machines, and a laptop with the project.
+/// Starts a mesh of `servers`, the machine `cloud`, the `extra` machines outside the mesh, and a
+/// laptop with the project.
 fn start(servers: &[&str], extra: &[&str]) -> Option<Lab> {
     let lab = Lab::start([LAPTOP, "cloud"].iter().chain(servers).chain(extra).copied())?;
     let laptop = lab.set_up_laptop_with_servers(servers);
@@ -56,8 +60,11 @@ fn start(servers: &[&str], extra: &[&str]) -> Option<Lab> {
     Some(lab)
 }
 
-/// Lets HAProxy send to a port of these servers on connections that stay open. `check` has the path and the options of its check. The backend
-/// `alert` gets no users, and takes a server out at the first check that fails, of five in a second.
+/// Configures HAProxy to send to `port` of these servers over keep-alive connections. `path` and
+/// `options` define its health check.
+///
+/// A second backend, `alert`, gets no traffic. It checks five times a second and marks a server
+/// down at the first failure, so that `times_unhealthy` sees even short outages.
 fn configure_balancer(lab: &Lab, (servers, port): (&[&str], u16), [path, options]: [&str; 2]) {
     let lines =
         |options: &str| {
@@ -87,7 +94,7 @@ fn start_users(lab: &Lab) {
     response_counts(lab, 20);
 }
 
-/// Returns the number of each answer, once there are so many in all.
+/// Waits for at least `min_responses` responses, and returns the count of each distinct response.
 fn response_counts(lab: &Lab, min_responses: u32) -> BTreeMap<String, u32> {
     for step in (0..min_responses).step_by(1000).chain([min_responses]) {
         lab["cloud"].wait_for(&format!("sleep 0.3; test $(($(grep -o ':[0-9]*' /tmp/counts | tr -d '\\n' | tr : +))) -ge {step}"));
@@ -108,7 +115,7 @@ fn deploy(lab: &Lab, version: &str, code: i32) -> String {
     run_on_laptop(lab, &format!("baton deploy -g web --version {version}"), code)
 }
 
-/// Repeats a line as the laptop's user until it succeeds.
+/// Repeats a shell command as the laptop's user until it succeeds.
 #[track_caller]
 fn wait_for(lab: &Lab, line: &str) {
     baton_tests::mesh::wait(line, || {

@@ -1,10 +1,9 @@
-//! Adoption of running containers, by the guide.
+//! Adoption of running containers, following the guide.
 
 use baton_tests::guide::steps;
 
 use super::{CONTAINERS, assert_version, start, web_servers};
 
-/// Adopts containers with these options for their network.
 fn adopt_update_and_roll_back(engine: &str, network: &str) {
     let Some(lab) = start(&["web1", "web2"], "") else { return };
     let (web, has_bridge) = (&lab["web1"], network.contains("--ip"));

@@ -1,4 +1,4 @@
-//! Projects with a Dockerfile, from a laptop that has no engine.
+//! Projects with a Dockerfile, deployed from a laptop that has no container engine.
 
 use baton_tests::client::LoadClient;
 use baton_tests::lab::{Lab, LabImage, LabServer};
@@ -9,7 +9,7 @@ use crate::shop::assert_none_failed;
 const SITE: &str =
     "server { listen 80 default_server; location / { include /etc/nginx/baton/web.conf; } }";
 
-/// The step for `load` keeps each processor busy for that many seconds.
+/// The `sha256sum` step keeps every CPU busy for as many seconds as the file `load` says.
 const DOCKERFILE: &str = r#"FROM base:1 AS packages
 RUN head -c 8 /dev/urandom | md5sum >/packages
 
@@ -54,7 +54,8 @@ pub(crate) fn put_project(lab: &Lab) {
         ("load", "0.1"),
         (".dockerignore", "notes\n"),
         ("notes", "own"),
-        // BusyBox closes the connection after a script. Unless the answer says so, nginx may send the next request there.
+        // BusyBox closes the connection after a CGI script. Without `Connection: close`, nginx
+        // might reuse that connection.
         (
             "cgi-bin/page",
             "#!/bin/sh\nhead -c ${CONTENT_LENGTH:-0} >/dev/null; printf 'Connection: close\\r\\nContent-Length: 2\\r\\n\\r\\nok'",
@@ -68,7 +69,7 @@ fn assert_contains_all(text: &str, parts: &[&str]) {
     assert!(parts.iter().all(|it| text.contains(it)), "{parts:?} are not all in:\n{text}");
 }
 
-/// Returns a file of the service at a port, as both servers have it.
+/// Fetches `path` from both servers, and returns the two bodies, separated by a space.
 fn fetch_from_both(lab: &Lab, port: u16, path: &str) -> String {
     lab["lb1"].output(&format!("for n in 1 2; do curl -sf web$n:{port}/{path}; echo; done | xargs"))
 }

@@ -1,4 +1,5 @@
-//! Pipeline of a team with Docker images and GitLab. Its jobs come from the GitLab component and its README.
+//! A GitLab pipeline that builds and deploys Docker images. Its jobs come from baton's GitLab
+//! component and its README.
 
 use baton_tests::binaries::{ExitOutput, baton};
 use baton_tests::client::LoadClient;
@@ -15,11 +16,12 @@ const RELEASES: &str = include_str!("../../../steps/releases.txt");
 /// Inputs that the team gives to the component. The runner has baton on its PATH.
 const INPUTS: [(&str, &str); 2] = [("group", "web"), ("directory", "build")];
 
-/// Change after which the container ends at its start.
+/// Shell command that changes the project so that its container exits right after it starts.
 const CRASH: &str =
     r#"printf '#!/bin/sh\nsleep 1; exit 1\n' >www/serve && echo 'deadline = "5s"' >>baton.toml"#;
 
-/// Deploys two commits and a broken one, and repeats the first job. The servers of `lab` must run an image already.
+/// Deploys two commits and a broken one, and repeats the first job. The servers of `lab` must run
+/// an image already.
 pub fn deploy_commits_and_roll_back(lab: &mut Lab) {
     lab.add(["runner"]).unwrap();
     let lab = &*lab;
@@ -60,7 +62,8 @@ fn enable_remote_deployments(lab: &Lab) {
     web.wait_for("baton status | grep '3 connected' && baton plan v1 -g web");
 }
 
-/// Machine outside the mesh that runs the jobs. Each commit has a checkout of its own, named after the commit.
+/// Machine outside the mesh that runs the jobs. Each commit has a checkout of its own, named after
+/// the commit.
 struct GitLabRunner<'a> {
     server: &'a LabServer,
     key: String,
@@ -76,7 +79,8 @@ impl GitLabRunner<'_> {
         self.server.output("git init --quiet shop");
     }
 
-    /// Commits a version after the shell command `change`, and runs the job that builds the image. Returns the commit.
+    /// Commits a version after the shell command `change`, and runs the job that builds the image.
+    /// Returns the commit.
     fn build(&self, version: &str, change: &str) -> String {
         self.server.put_image_sources(version);
         let commit = self.server.output(&format!(
@@ -128,7 +132,8 @@ fn input(name: &str) -> &'static str {
     default.expect("the input has a default").trim_matches('\'')
 }
 
-/// Returns the lines that are indented below the line `head` of a YAML file, without that indentation.
+/// Returns the lines that are indented below the line `head` of a YAML file, without that
+/// indentation.
 fn yaml_block<'a>(yaml: &'a str, head: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     let indentation = " ".repeat(head.len() - head.trim_start().len() + 2);
     let (_, rest) = yaml.split_once(&format!("\n{head}\n")).expect("the line exists");

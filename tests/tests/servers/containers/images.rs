@@ -1,4 +1,4 @@
-//! Images from their source to every server, and their removal.
+//! Container images: their distribution to every server, and the removal of old ones.
 
 use baton_tests::client::LoadClient;
 use baton_tests::guide::steps;
@@ -16,7 +16,7 @@ fn config(engine: &str) -> String {
     )
 }
 
-/// Returns the bytes that the server has received, by its kernel.
+/// Returns the bytes that the server has received, according to its kernel.
 fn received_bytes(server: &LabServer) -> u64 {
     server
         .output("awk '/:/ && $1 != \"lo:\" { print $2 }' /proc/net/dev")
@@ -118,7 +118,7 @@ fn guide_and_gitlab_deploy_and_drain_waits_for_requests_on_a_published_port() {
     steps(CONTAINERS, "Deploy an image").iter().for_each(|step| step.follow(&lab, 0));
     assert_version(&lab, "v1");
     steps(CONTAINERS, "From a CI system").iter().for_each(|step| step.follow(&lab, 0));
-    // No balancer is read, so only the kernel knows of these requests.
+    // baton monitors no balancer here, so only the kernel knows about these requests.
     std::thread::scope(|scope| {
         let slow = scope.spawn(|| {
             lab["lb1"]
@@ -208,7 +208,8 @@ fn image_is_not_fetched_until_the_engine_has_disk_space() {
     assert_version(&lab, "v1");
 }
 
-/// Client that, like one in a snap, writes to no file that it is given. snapd itself does not run in a lab.
+/// Stand-in for Docker's snap, whose client cannot write to a file that it is given. snapd itself
+/// does not run in a lab.
 const SNAP: &str =
     "#!/bin/sh\ncase \"$*\" in *--output*) exit 1;; esac\nexec /usr/bin/docker.real \"$@\"\n";
 

@@ -17,7 +17,7 @@ pub(crate) struct VolumeShop<'a> {
 }
 
 impl<'a> VolumeShop<'a> {
-    /// Founds a mesh with the baton that the server has.
+    /// Creates a one-server mesh with the baton version that is installed on the server.
     pub(crate) fn init(server: &'a LabServer, engine: &'a str) -> Self {
         server.start_engine(engine, false);
         server.put_file(
@@ -34,7 +34,8 @@ impl<'a> VolumeShop<'a> {
         Self { server, engine }
     }
 
-    /// Deploys an image that has its version in its page, and in a file of its volume. Returns all output.
+    /// Deploys an image that has its version in its page, and in a file of its volume. Returns all
+    /// output.
     pub(crate) fn deploy(&self, version: &str) -> String {
         let engine = self.engine;
         self.server.output(&format!("cd shop && echo {version} | tee www/index.html >www/data/theme && {engine} build -q --network host -t shop:{version} ."));
@@ -69,7 +70,7 @@ impl<'a> VolumeShop<'a> {
         ));
     }
 
-    /// Returns the row of the last of the server's files with this pattern.
+    /// Returns the first row of the last database file on the server that matches `pattern`.
     fn row_in(&self, pattern: &str) -> String {
         let script = "import sqlite3, sys; print(*sqlite3.connect(sys.argv[-1]).execute('select * from notes').fetchone())";
         self.server.output(&format!("python3 -c \"{script}\" {pattern}"))
@@ -124,7 +125,7 @@ fn data_outlives_deployments(engine: &str) {
         web.output("curl -s --unix-socket /var/lib/baton/baton.sock localhost/v1/nodes/web1/data");
     assert_eq!(data.matches("the volume baton-web__www-").count(), 2, "{data}");
 
-    // A restart of the old image would delete what only the new one keeps.
+    // Restarting the old image would delete data that only the new image declares as a volume.
     shop.write_marker("store");
     web.output(
         "echo 'VOLUME /www/store' >>shop/Dockerfile && mkdir tasks && cp shop/baton.toml tasks",
@@ -194,7 +195,8 @@ fn check_database_outside_volumes_is_rescued(engine: &str, has_overlay: bool) {
     assert_eq!(shop.rescued_row("/www/last.db"), "before the crash");
     assert!(web.output("baton group show").contains("on web1: /var/lib/baton-rescued/web"));
 
-    // Without room for one copy, the container itself stays, and the other database is still copied.
+    // If there is no space to copy one database, baton keeps the container itself, and still copies
+    // the other database.
     shop.insert_row("/www/large.db", "too large");
     shop.insert_row("/www/small.db", "small enough");
     web.output(&format!("{engine} exec baton-web /busybox truncate -s 1M /www/large.db"));

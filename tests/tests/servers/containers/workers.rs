@@ -13,7 +13,8 @@ fn prepare(web: &LabServer) {
     web.output("baton group set web --allow-downtime");
 }
 
-/// Goes from v1 to v2, and then to a release whose worker fails. `source` prepares a version and names it for `baton deploy`.
+/// Updates from v1 to v2, and then deploys a release whose worker fails. `source` prepares a
+/// version, and returns the arguments for `baton deploy`.
 fn update_and_fail(web: &LabServer, source: impl Fn(&str) -> String) {
     let deploy = |version| {
         web.shell(&format!("baton deploy {} -g web --version {version}", source(version)))

@@ -1,4 +1,5 @@
-//! Table of what a client and a service can say to each other: alone, and through each kind of site.
+//! A table of HTTP behaviors. Each must give the same result with a direct connection and through
+//! each kind of site.
 
 use baton_tests::lab::{Lab, LabImage, LabServer};
 
@@ -6,11 +7,13 @@ use super::{CERTIFICATE, create_group, run_logged, start, statuses};
 
 const RELEASE: &str = "service = 'shop'\nrun.command = ['node', 'service.js', '${port}']\nready.http = 'http://127.0.0.1:${port}/'\n";
 
-/// Prints the first line that a request gets, and ends it. The service holds back the rest for a minute.
+/// Shell function that prints the first line of a response, and then aborts the request. The
+/// service holds back the rest for a minute.
 const FIRST_LINE_FUNCTION: &str =
     r#"first() { exec 3< <(exec $CURL -N "$@"); head -1 <&3; kill $! 2>/dev/null; }"#;
 
-/// Name of each behavior, and a line that prints what the client sees. `c` is curl, and `$U` the address of the site.
+/// Name of each behavior, and a shell command that prints what the client sees. `c` is curl, and
+/// `$U` is the URL of the site.
 #[rustfmt::skip]
 const BEHAVIORS: [(&str, &str); 36] = [
     ("a page", "c $U/a/page"),
@@ -55,7 +58,7 @@ const BEHAVIORS: [(&str, &str); 36] = [
 const NOT_FOR_PHP: [&str; 3] =
     ["a WebSocket", "an upgrade to another protocol", "a page that comes in parts"];
 
-/// Way of a client to a service: the option of curl, and the address.
+/// Route from a client to the service: curl's option for the HTTP version, and the base URL.
 #[derive(Clone, Copy, Debug)]
 struct ClientRoute(&'static str, &'static str);
 
@@ -68,10 +71,11 @@ impl ClientRoute {
         ended.stdout.trim().to_owned()
     }
 
-    /// Asserts that a slow client holds no worker: the service has sent all of an answer, and has not yet seen a request.
+    /// Asserts that a slow client does not tie up a worker. The service has already sent all of a
+    /// slow download, and has not yet seen a slow upload.
     fn assert_buffers_slow_clients(self, client: &LabServer, id: &str) {
         let Self(version, address) = self;
-        // nginx cannot both buffer for HTTP/1 with TLS and pass pieces on at once, so it goes by the name.
+        // For HTTP/1 with TLS, nginx cannot both buffer and stream, so it decides by the file name.
         let path = if version == "--http2" { "export" } else { "export.zip" };
         let slowly = |unit: &str| {
             format!(
@@ -205,7 +209,7 @@ fn each_site_behaves_like_a_direct_connection() {
     assert_eq!(statuses(client, "-H Host:other.example http://web1:", "81 8200"), "200 200");
 }
 
-/// Lines that people add, and that baton's site has defaults for.
+/// Directives that admins add, and for which baton's site has defaults.
 const CUSTOM_SNIPPET: &str = "proxy_read_timeout 2s; proxy_buffering off; gzip on; proxy_buffer_size 128k; proxy_buffers 4 256k; proxy_busy_buffers_size 256k;
     proxy_connect_timeout 9s; proxy_http_version 1.1;";
 
@@ -216,7 +220,8 @@ fn crashing_request_is_not_retried_and_custom_snippets_override_defaults() {
     create_domain(&lab);
     client.wait_for("curl -sf https://shop.example");
 
-    // Without its node, nginx keeps a server that refuses connections, and no default gives way to a person's line.
+    // While the balancer's daemon is stopped, nginx keeps a server that refuses connections, and
+    // baton cannot remove a default that an admin's snippet repeats.
     lb1.output("systemctl stop baton");
     web1.output("systemctl stop baton baton-web");
     let [page, form] = ["c $U/a", "c -d a=1 $U/a"]
@@ -264,7 +269,8 @@ fn crashing_request_is_not_retried_and_custom_snippets_override_defaults() {
     client.wait_for("curl -sf web1:8000");
     lb1.output("systemctl start baton");
 
-    // nginx takes this line only where baton has it, too. The node then drops its own.
+    // nginx accepts this directive only in the block where baton sets it, too. The daemon then
+    // drops its own.
     let closed =
         "large_client_header_buffers 4 9k; error_page 403 /403; location /private { deny all; }";
     lb1.put_file("/etc/nginx/baton-domain/web/more.conf", closed);

@@ -1,4 +1,5 @@
-//! Static files, and the rules of a site that travel with its release.
+//! Static sites, and the serving rules (`root`, `closed`, `fallback`) that are part of each
+//! release.
 
 use baton_tests::lab::{LabImage, LabServer};
 
@@ -112,7 +113,7 @@ fn page_loading_during_a_switch_gets_its_old_script_unless_that_is_closed() {
     let Some(lab) = start(LabImage::Standard, &["web1", "lb1"]) else { return };
     let web1 = &lab["web1"];
     create_group(&lab, "web", "--kind static --servers web1 --port 8000");
-    // Returns the status of the old script at the first sight of the new page.
+    // Returns the HTTP status of the old script at the moment when the new page first appears.
     let switch = |[old, new]: [u8; 2], rules: &str| {
         web1.output(&format!(
             "rm -rf site && mkdir site && echo page {new} >site/index.html && touch site/{new}.js"

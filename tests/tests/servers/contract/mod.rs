@@ -1,4 +1,5 @@
-//! The promises of `docs/reference/sites.md`: behind a site that baton writes, an application works as it does alone.
+//! Checks the guarantee of `docs/reference/sites.md`: behind an nginx site that baton generates, an
+//! application behaves as it does without a proxy.
 
 mod behaviors;
 mod files;
@@ -13,7 +14,7 @@ use baton_tests::lab::{Lab, LabImage, LabServer};
 /// Option that gives a group the certificate of the lab.
 pub(crate) const CERTIFICATE: &str = "--certificate /srv/tls/chain.pem,/srv/tls/key.pem";
 
-/// Gives each machine a certificate for `*.shop.example`, and lets these names lead to `lb1`.
+/// Gives each machine a certificate for `*.shop.example`, and resolves these names to `lb1`.
 pub(crate) fn set_up_names_and_certificate(lab: &Lab) {
     let directory = tempfile::tempdir().unwrap();
     let make = "openssl req -x509 -days 90 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop.example \
@@ -39,7 +40,8 @@ fn start(system: LabImage, names: &[&str]) -> Option<Lab> {
     Some(lab)
 }
 
-/// Runs a line on a server, and returns all output. The line must end with this exit code.
+/// Runs a shell command, prints it with its output, and returns the output. The command must exit
+/// with `code`.
 #[track_caller]
 fn run_logged(server: &LabServer, line: &str, code: i32) -> String {
     let output = server.shell(&format!("({line}) 2>&1")).assert_code(code).stdout;
@@ -47,7 +49,7 @@ fn run_logged(server: &LabServer, line: &str, code: i32) -> String {
     output
 }
 
-/// Creates a group whose servers are quickly proven.
+/// Creates a group with a short `--min-healthy`.
 #[track_caller]
 fn create_group(lab: &Lab, group: &str, options: &str) {
     run_logged(

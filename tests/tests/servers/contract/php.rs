@@ -1,10 +1,11 @@
-//! Files that a PHP site keeps closed.
+//! Private files that a PHP site must not serve.
 
 use baton_tests::lab::LabImage;
 
 use super::{create_group, run_logged, start, statuses};
 
-/// Debian's package has links to the places of the system, and the project gets the files.
+/// Builds a project from Debian's Roundcube package. The package has symlinks to system paths, so
+/// the project gets the real files instead.
 const ROUNDCUBE: &str = "apt-get download -qq roundcube-core && dpkg-deb -x roundcube-core*.deb ../deb && rm *.deb && \
     cp -r ../deb/usr/share/roundcube/* . && cp -r ../deb/var/lib/roundcube/temp ../deb/var/lib/roundcube/public_html . && \
     cp ../deb/etc/roundcube/htaccess .htaccess && find . -type l \\( -lname '/*' -o -lname '../../../*' -o ! -exec test -e {} \\; \\) -delete";
@@ -43,7 +44,8 @@ fn roundcube_private_directories_stay_closed_even_on_an_added_server() {
     assert_closed();
     assert_eq!(statuses(client, "web2:8000", "/up.txt /skins/elastic/images/logo.svg"), "200 200");
 
-    // With the whole project for a root, `closed` and the site's own rules do the work.
+    // If the whole project is the document root, only `closed` and the site's built-in rules
+    // protect the files.
     web1.output("cd mail && sed -i '/^root/s/public_html/./; s|/up.txt|/public_html&|' baton.toml && touch dump.sql.gz index.php.bak docker-compose.yml a.PHP a.phtml");
     run_logged(web1, "baton deploy ./mail", 0);
     assert_closed();

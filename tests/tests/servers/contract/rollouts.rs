@@ -1,10 +1,10 @@
-//! Files of a page while two releases serve.
+//! A page's scripts and style sheets stay available while two releases serve during a rollout.
 
 use baton_tests::lab::{Lab, LabImage};
 
 use super::{CERTIFICATE, create_group, run_logged, start, statuses};
 
-/// Opens the page again and again, and asks for its files after a pause, as a browser does.
+/// Loads the page repeatedly, and requests its assets after a pause, as a browser does.
 const BROWSER: &str = r#"for _ in $(seq 1500); do
     files=$(curl -sf $1/ | grep -o '/built/[^"]*') || echo no page
     sleep 0.2
@@ -62,7 +62,7 @@ fn container_assets_stay_available_during_update_and_rollback() {
     );
     assert_eq!(statuses(lb1, "https://shop.example", "/built/v1.css /built/v2.css"), "200 404");
 
-    // A person's own site cannot do that, so the deployment names the cure.
+    // A site that the admin has written cannot do that, so the deployment suggests `--domain`.
     run_logged(web1, "baton group set web --domain none --yes --min-healthy 1s", 0);
     assert!(deploy(&lab, "v3").contains("let baton write the site, with --domain"));
 }

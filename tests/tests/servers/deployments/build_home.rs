@@ -1,4 +1,5 @@
-//! An admin's files in the home of a group's builds outlast each removal of the caches.
+//! Files that an admin puts in the home directory of a group's builds survive whenever baton clears
+//! the build caches.
 
 use baton_tests::lab::LabImage;
 use baton_tests::lab::laptop::LAPTOP;
@@ -7,7 +8,8 @@ use super::{READY, enable_remote_on_witness, with_key};
 use crate::groups::{run_on_laptop, start_with_laptop};
 use crate::laptop::assert_contains_all;
 
-/// Project whose page has the settings and the cache that its build has seen. The build waits while the server has the file `/srv/hold`.
+/// Project whose page has the settings and the cache that its build has seen. The build waits while
+/// the server has the file `/srv/hold`.
 const RELEASE: &str = r#"service = "shop"
 build.install = ["sh", "-ec", "test ! -e /srv/fail"]
 build.install_from = ["baton.toml"]
@@ -59,7 +61,7 @@ fn admin_files_and_mounts_in_the_build_home_survive_cache_clearing() {
     deploy("four", "baton deploy --clean-build", 0);
     assert_eq!(page(), "mirror four");
 
-    // The Ctrl-C of a second laptop command leaves the build to the first.
+    // Ctrl-C in a second command, which only watches, does not cancel the first command's build.
     web.output("touch /srv/hold");
     let mut first = laptop.user_command("echo five >source && exec baton deploy").spawn().unwrap();
     web.wait_for(&format!("grep -qx five {HOME}/.m2/repository/builds"));

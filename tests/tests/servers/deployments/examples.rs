@@ -1,4 +1,5 @@
-//! First examples of the integrations, with a project that has a `[build]`. That of Ansible is in `ansible.rs`.
+//! Runs the first example of each integration, with a project that has a `[build]`. Ansible's
+//! example is in `ansible.rs`.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Jobs of a key: lost connections, Ctrl-C, and revocation.
+//! Build jobs that are started with a key: lost connections, Ctrl-C, and revocation of the key.
 
 use baton_tests::lab::LabImage;
 use baton_tests::lab::laptop::LAPTOP;
@@ -7,7 +7,8 @@ use super::{READY, commit, enable_remote_on_witness, with_key};
 use crate::groups::{run_on_laptop, start_with_laptop};
 use crate::laptop::assert_contains_all;
 
-/// Project whose build waits while the server has the file `/srv/hold`. Its page lists all builds that its cache has seen.
+/// Project whose build waits while the server has the file `/srv/hold`. Its page lists all builds
+/// that its cache has seen.
 const RELEASE: &str = r#"service = "shop"
 build.command = ["sh", "-ec", "cat source >>~/builds; for i in $(seq 1200); do test -e /srv/hold || break; sleep 0.1; done; xargs <~/builds >index.html"]
 run.command = ["busybox", "httpd", "-f", "-p", "${port}"]
@@ -40,7 +41,7 @@ fn job_survives_a_lost_connection_and_stops_on_ctrl_c_or_key_revocation() {
     };
     let no_build = "! systemctl is-active baton-build@web && ! ls /var/tmp/baton-checkout-*";
 
-    // The runner is lost, and the build ends without it. Another deployment does not wait for it.
+    // The CI runner dies, and the build finishes without it. Another deployment is not blocked.
     let mut command = begin("one");
     laptop.output("kill -KILL $(cat ~ann/pid)");
     command.wait().unwrap();
@@ -54,7 +55,7 @@ fn job_survives_a_lost_connection_and_stops_on_ctrl_c_or_key_revocation() {
     assert_eq!(page(), "one");
     assert_contains_all(&run_on_laptop(&lab, "baton audit | tail -n 4", 0), &["robot"]);
 
-    // The command outlasts a restart of both daemons on its way.
+    // The command survives a restart of both daemons that it goes through.
     let mut command = begin("three");
     lab["lb1"].output("systemctl restart baton");
     web2.output("systemctl restart baton");
@@ -98,7 +99,7 @@ fn job_survives_a_lost_connection_and_stops_on_ctrl_c_or_key_revocation() {
     run_on_laptop(&lab, &format!("git reset -q --hard HEAD~ && {} deploy", with_key("next")), 0);
     assert_eq!(page(), "three");
 
-    // A hotfix overtakes a build, by another server.
+    // A hotfix that is deployed through another server overtakes a running build.
     run_on_laptop(
         &lab,
         "cp ~/next.key ~/robot.key && mkdir ~/fix && cp baton.toml ~/fix && echo fix >~/fix/index.html",

@@ -1,4 +1,5 @@
-//! Deployments with a build: ssh, `--remote` and `follow` build the same projects, as a job on the right server.
+//! Deployments that include a build. Whether started over ssh, with `--remote` or by `follow`, the
+//! build runs as a job on the right server.
 
 mod build_home;
 mod examples;
@@ -11,8 +12,9 @@ use crate::containers::dockerfile::import_base_image;
 use crate::groups::{run_on_laptop, start_with_laptop};
 use crate::laptop::assert_contains_all;
 
-/// Projects whose builds turn the file `source` into the front page: the service, the options of its group, and its `baton.toml`.
-/// Commands reach `web1` or the witness `lb1`, and `web3` has no key for releases.
+/// Projects whose builds turn the file `source` into the front page: the service, the options of
+/// its group, and its `baton.toml`. Commands reach `web1` or the witness `lb1`, and `web3` has no
+/// key for releases.
 const PROJECTS: [(&str, &str, &str); 3] = [
     (
         "app",
@@ -42,14 +44,14 @@ CMD ["sh", "-c", "trap exit TERM; httpd -f -p 8080 & wait"]
 
 const READY: &str = "ready.http = 'http://127.0.0.1:${port}/'";
 
-/// Returns the line that commits a new `source`.
+/// Returns the shell command that commits a new `source`.
 fn commit(source: &str) -> String {
     format!(
         "echo {source} >source && git add . && git -c user.name=ann -c user.email=ann@shop.example commit -qm {source}"
     )
 }
 
-/// Returns the beginning of a command with the key in a file.
+/// Returns the prefix of a remote `baton` command that uses the key in `~/{name}.key`.
 fn with_key(name: &str) -> String {
     format!("BATON_KEY=$(cat ~/{name}.key) baton --remote lb1")
 }

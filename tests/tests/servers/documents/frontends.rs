@@ -1,4 +1,4 @@
-//! Changes behind HAProxy, and behind a server's own nginx.
+//! Changes to a group behind HAProxy, and to a group behind a local nginx (`--behind`).
 
 use super::{
     assert_all_were_served, assert_healthy, create_and_deploy, distinct_responses, start,

@@ -1,4 +1,5 @@
-//! Ports, servers, paths and the domain of a process behind baton's nginx.
+//! Changes to the ports, servers, persistent paths and domain of a running service behind baton's
+//! nginx.
 
 use super::{
     assert_all_were_served, assert_healthy, create_and_deploy, distinct_responses, edit_and_apply,

@@ -1,4 +1,5 @@
-//! A group as one document: each setting changes and goes while users come.
+//! The group document, which holds all settings of a group. These tests change and remove each
+//! setting under load.
 
 mod frontends;
 mod in_service;
@@ -28,7 +29,8 @@ require("http").createServer((request, answer) => request.resume().on("end", () 
 })).listen(process.argv[2]);
 "#;
 
-/// Starts these servers in a mesh, and a laptop with the project. `shop.example` leads to the first one.
+/// Starts these servers in a mesh, and a laptop with the project. `shop.example` resolves to the
+/// first server.
 pub(crate) fn start(servers: &[&str]) -> Option<Lab> {
     let lab = Lab::start([LAPTOP].iter().chain(servers).copied())?;
     let laptop = lab.set_up_laptop_with_servers(servers);
@@ -73,7 +75,8 @@ fn edit_and_apply(lab: &Lab, script: &str, options: &str, code: i32) -> String {
     )
 }
 
-/// Users who send GET and POST, each on a new connection, for ten minutes at most.
+/// Starts simulated users who send GET and POST requests, each on a new connection, for at most ten
+/// minutes.
 pub(crate) fn start_users(lab: &Lab, address: &str) {
     let request = format!(
         "curl -sSk --http1.1 -H Connection:close --max-time 20 --rate 10/s -w '\\n' '{address}?[1-10]'"
@@ -98,7 +101,7 @@ pub(crate) fn assert_all_were_served(lab: &Lab) {
     assert_eq!(failed, [""; 0]);
 }
 
-/// Returns the different answers that users get now.
+/// Returns the distinct responses to 24 requests, sorted and separated by commas.
 pub(crate) fn distinct_responses(lab: &Lab, address: &str) -> String {
     lab[LAPTOP].output(&format!(
         "curl -sS --http1.1 -H Connection:close -w '\\n' '{address}?[1-24]' | sort -u | paste -sd,"

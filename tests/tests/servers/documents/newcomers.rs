@@ -1,4 +1,4 @@
-//! Server that its own `node.toml` brings into a group.
+//! A server that joins a group only through its own `node.toml`.
 
 use baton_tests::lab::laptop::LAPTOP;
 

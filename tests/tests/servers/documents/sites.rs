@@ -1,4 +1,5 @@
-//! A PHP site on bare servers has two nginx on the way of a request, and PHP's own limits behind them.
+//! Settings of a PHP site on bare servers. A request passes through two nginx instances and then
+//! PHP, and each has its own limits.
 
 use baton_tests::lab::laptop::LAPTOP;
 

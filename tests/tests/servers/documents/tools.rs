@@ -1,6 +1,7 @@
-//! Ansible, Puppet and Chef take the same document. No server has a login on another one.
+//! Ansible, Puppet and Chef apply the same group document. No server can log in to another.
 //!
-//! Puppet and the runner for Chef's recipes run on the host, with a `baton` that leads to one server.
+//! Puppet and the runner for Chef's recipes run on the host, with a `baton` wrapper that forwards
+//! to one server over ssh.
 
 use std::path::Path;
 use std::process::Command;
@@ -20,7 +21,8 @@ const INTEGRATIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../integrations
 
 const SERVERS: [&str; 3] = ["lb1", "web1", "web2"];
 
-/// Lets a tool make the group and add a server. `converge` runs it on all servers, and returns whether it has changed anything.
+/// Has a tool create the group and add a server. `converge` runs the tool on all servers, and
+/// returns whether it has changed anything.
 fn check_tool_converges(converge: impl Fn(&AnsibleController<'_>, &str) -> bool) {
     let Some(lab) = start(&SERVERS) else { return };
     let directory = tempfile::tempdir().unwrap();
@@ -43,7 +45,7 @@ fn check_tool_converges(converge: impl Fn(&AnsibleController<'_>, &str) -> bool)
     assert_healthy(&lab);
 }
 
-/// Returns a command whose `baton` is that of a server.
+/// Returns a shell command in which `baton` runs on `server`, over ssh.
 fn shell_with_remote_baton(lab: &Lab, directory: &Path, server: &str, line: &str) -> Command {
     let (here, address) = (directory.display(), lab[server].address);
     let ssh = format!(

@@ -1,4 +1,5 @@
-//! Domains on a single balancer: the site, DNS that comes later, an authority that is down, and a certificate of one's own.
+//! Domains on a single balancer: the nginx site, DNS records that are added later, a certificate
+//! authority that is down, and a custom certificate.
 
 use baton_tests::guide::{GuideStep, all_steps, command};
 use baton_tests::lab::laptop::LAPTOP;
@@ -48,7 +49,8 @@ fn site_gets_its_certificate_once_dns_points_to_it_and_shares_the_balancer() {
         &run_on_laptop(&lab, "baton status", 0),
         &["shop.example has no certificate yet"],
     );
-    // A closed port may be one behind NAT, for which the authority is asked.
+    // With a closed port, the address could be the balancer's behind NAT, and baton would contact
+    // the authority.
     lab["web1"].output("systemctl start nginx");
     lab.point_domain("shop.example", &["web1"]);
     wait_for(&lab, &format!("baton status | grep 'It leads to {}'", lab["web1"].address));

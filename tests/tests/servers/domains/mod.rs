@@ -1,4 +1,5 @@
-//! Domains with HTTPS, on one balancer or two. The authority is pebble, on the laptop.
+//! Domains with HTTPS, on one balancer or two. The certificate authority is Pebble, an ACME test
+//! server that runs on the laptop.
 
 mod certificates;
 mod pairs;
@@ -25,7 +26,8 @@ command = ["node", "shop.js", "${port}"]
 http = "http://127.0.0.1:${port}/"
 "#;
 
-/// Service that answers with its version, the address that it was asked for, and the bytes of the request. It echoes on a WebSocket.
+/// Service that responds with its version, the requested URL, and the size of the request's body.
+/// It echoes on a WebSocket.
 const SHOP: &str = r#"
 const version = require("fs").readFileSync("VERSION", "utf8");
 const server = require("http").createServer((request, answer) => {
@@ -37,7 +39,8 @@ new (require("/usr/share/nodejs/ws").Server)({ server }).on("connection", socket
 server.listen(process.argv[2]);
 "#;
 
-/// Starts `web1`, `web2`, these witnesses and a laptop with the project, whose authority gives certificates for so many seconds.
+/// Starts `web1`, `web2`, these witnesses, and a laptop with the project. Certificates are valid
+/// for `certificate_seconds`.
 fn start(witnesses: &[&str], certificate_seconds: u32) -> Option<Lab> {
     let lab = Lab::start([LAPTOP, "web1", "web2"].iter().chain(witnesses).copied())?;
     let laptop = lab.set_up_laptop_with_servers(&[&["web1", "web2"], witnesses].concat());
@@ -56,7 +59,7 @@ fn start(witnesses: &[&str], certificate_seconds: u32) -> Option<Lab> {
     Some(lab)
 }
 
-/// Types a command of a page, and agrees to its changes.
+/// Runs the guide's command that starts with `prefix`, with `--yes`.
 #[track_caller]
 fn run_guide_command(lab: &Lab, page: &str, prefix: &str) -> String {
     command(page, prefix).run_wrapped(lab, "{} --yes 2>&1").assert_code(0).stdout
@@ -68,7 +71,7 @@ fn deploy(lab: &Lab, version: &str) -> String {
     run_on_laptop(lab, &format!("baton deploy -g web --version {version}"), 0)
 }
 
-/// Returns the line with which a user asks one balancer for `shop.example`.
+/// Returns a curl command that requests `shop.example` from one balancer.
 fn curl_through(balancer: &LabServer) -> String {
     format!(
         "curl -sSf --max-time 20 --resolve shop.example:443:{} https://shop.example/",
@@ -76,12 +79,12 @@ fn curl_through(balancer: &LabServer) -> String {
     )
 }
 
-/// Returns the number of the certificate that a balancer shows for `shop.example`.
+/// Returns the serial number of the certificate that a balancer presents for `shop.example`.
 fn certificate_serial(balancer: &LabServer) -> String {
     balancer.output("openssl s_client -connect localhost:443 -servername shop.example </dev/null 2>/dev/null | openssl x509 -noout -serial")
 }
 
-/// Repeats a line as the laptop's user until it succeeds.
+/// Repeats a shell command as the laptop's user until it succeeds.
 #[track_caller]
 fn wait_for(lab: &Lab, line: &str) {
     wait(line, || {

@@ -1,4 +1,4 @@
-//! Two balancers: certificates through either of them, the loss of one, and its replacement.
+//! Two balancers: issuing certificates through either one, losing one, and replacing it.
 
 use baton_tests::guide::{GuideStep, command, steps};
 use baton_tests::lab::Lab;
@@ -10,8 +10,9 @@ use super::{
     deploy, run_guide_command, run_on_laptop, start, wait_for,
 };
 
-/// At a reload, nginx sends GOAWAY on a connection whose request it has not read. Browsers repeat that request (RFC 9113, 8.7), and
-/// curl 7.88 does not. Any other error counts.
+/// Shell function that retries curl after an HTTP/2 GOAWAY. At a reload, nginx sends GOAWAY on a
+/// connection whose request it has not read. Browsers repeat that request (RFC 9113, 8.7), but curl
+/// 7.88 does not. Any other error counts as a failure.
 const RETRY_AFTER_GOAWAY: &str = r#"ask() {
   log=$(mktemp)
   for attempt in 1 2 3; do
@@ -23,7 +24,8 @@ const RETRY_AFTER_GOAWAY: &str = r#"ask() {
 }
 "#;
 
-/// Users who send GET and POST to each of these balancers, for five minutes at most.
+/// Starts simulated users who send GET and POST requests to each of these balancers, for at most
+/// five minutes.
 fn start_users(lab: &Lab, balancers: &[&str]) {
     let lines = balancers.iter().map(|balancer| {
         let curl = format!("{}?[1-3] --cacert {ROOT_CERTIFICATE} -w '\\n'", curl_through(&lab[*balancer]));
@@ -47,7 +49,7 @@ fn assert_all_were_served(lab: &Lab) {
     assert_eq!(failed, [""; 0]);
 }
 
-/// Puts a new machine in the place of a dead one. It has neither baton nor a site.
+/// Replaces a dead machine with a fresh one, which has neither baton nor a site.
 fn replace_machine(lab: &Lab, name: &str, balancers: &[&str]) {
     lab.wipe(name);
     lab.authorize_laptop(&lab[name]);
@@ -60,7 +62,8 @@ fn two_balancers_renew_during_a_rollout_and_survive_the_loss_of_one() {
     let Some(lab) = start(&["lb1", "lb2"], NINETY_DAYS) else { return };
     let (laptop, both) = (&lab[LAPTOP], ["lb1", "lb2"]);
     lab.point_domain("shop.example", &both);
-    // Each challenge of one balancer reaches the other one: first those of lb2, and at the renewal those of lb1.
+    // Each balancer's ACME challenges reach the other balancer: first those of lb2, and at the
+    // renewal those of lb1.
     lab.point_domain_on(laptop, "shop.example", &["lb1"]);
     run_guide_command(
         &lab,

@@ -1,4 +1,5 @@
-//! Faults that baton names before a release spreads, and commands beside a service.
+//! Mistakes that baton reports before it distributes a release, and commands that run in a
+//! service's environment.
 
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::lab::{Lab, LabImage};
@@ -8,7 +9,8 @@ use crate::groups::{run_on_laptop, start_with_laptop};
 use crate::laptop::assert_contains_all;
 use crate::laptop::readme::put_django;
 
-/// Settings that no pattern can read. The last line tries to leave a secret for the next build.
+/// Django settings that are computed at run time, so that no text search finds their values. The
+/// last line tries to leave a secret for the next build.
 const COMPUTED_SETTINGS: &str = r#"
 DEBUG = os.environ.get("MODE") != "production"
 ALLOWED_HOSTS = os.environ.get("HOSTS", "").split()

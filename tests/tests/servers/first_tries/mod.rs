@@ -1,4 +1,5 @@
-//! New projects: the lines that `baton new` prints, and the checks before a release spreads.
+//! First deployments of new projects: the commands that `baton new` prints, and the checks before a
+//! release is distributed.
 
 mod checks;
 mod suggested_commands;

@@ -1,4 +1,4 @@
-//! Tests of one bare server, which gets its projects by the printed lines alone.
+//! Deploys projects to one bare server, using only the commands that `baton new` prints.
 
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
@@ -11,7 +11,8 @@ use crate::provisioning::start_bare_servers;
 const VISITORS: &str = r"systemd-run --unit=visitors -p RuntimeMaxSec=400 -p StandardOutput=append:/tmp/statuses \
     sh -c 'while sleep 0.2; do curl -s -m 30 -o /dev/null -o /dev/null -w %{http_code}\\n https://shop.example/ https://blog.example/; done'";
 
-/// Writes a project whose process serves one page. certbot brings Python to the server.
+/// Writes a project that serves one page with Python, which the server gets as a dependency of
+/// certbot.
 fn put_project(lab: &Lab, directory: &str, page: &str) {
     let procfile = "web: python3 -m http.server --directory pages $PORT";
     run_on_laptop(
@@ -23,11 +24,12 @@ fn put_project(lab: &Lab, directory: &str, page: &str) {
     );
 }
 
-/// Runs `baton new` in a directory, and then each line that it has printed, with `domain` in place of its option.
+/// Runs `baton new` in a directory, and then each command that it has printed. `domain` replaces
+/// the option `--domain DOMAIN`.
 fn run_suggested_commands(lab: &Lab, directory: &str, domain: &str) -> String {
     let output = run_on_laptop(lab, &format!("cd {directory} && baton new"), 0);
     for line in output.lines().filter_map(|line| line.strip_prefix("    ")) {
-        // A test has no terminal at which it could agree.
+        // A test has no terminal, so it confirms with `--yes`.
         let line = line.replace("--domain DOMAIN", &format!("{domain} --yes"));
         run_on_laptop(lab, &format!("cd {directory} && {line}"), 0);
     }
@@ -42,7 +44,7 @@ fn page(lab: &Lab, address: &str) -> String {
 fn two_projects_get_two_domains_and_their_updates_fail_no_request() {
     let Some(lab) = start_bare_servers(&["web1"], "web1") else { return };
     lab.point_domain("blog.example", &["web1"]);
-    // Both directories have the same name, from which a service gets its own.
+    // Both directories have the same name, and the name of a service is derived from its directory.
     let (shop, blog) = ("~/a/app", "~/b/app");
     put_project(&lab, shop, "shop");
     put_project(&lab, blog, "blog");

@@ -42,7 +42,7 @@ fn grpc_fails_no_call_on_a_channel_that_outlives_three_rollouts() {
     let download = "python3 -m venv ../venv && ../venv/bin/pip download --quiet";
     web1.fetch(&format!("{download} {}", PACKAGES.replace('\n', " ")), "/srv/wheels");
     web1.put_file("/etc/pip.conf", "[global]\nno-index = true\nfind-links = /srv/wheels\n");
-    // The wheels are for this one.
+    // The downloaded wheels are for this version of Python.
     let python = web1.output("python3 -V | grep -o '3[.][0-9]*' | head -n 1");
     if !web1.put_mirror(&[&format!("python={python}")]) {
         return;
@@ -64,7 +64,7 @@ fn grpc_fails_no_call_on_a_channel_that_outlives_three_rollouts() {
     lab["lb1"].output("systemctl enable --now haproxy");
     steps(GUIDE, "Connect HAProxy").iter().for_each(|step| step.follow(&lab, 0));
 
-    // gRPC's own resolver asks a name server first, which a lab lacks.
+    // gRPC's own resolver queries a DNS server first, and a lab has none.
     web1.output("systemd-run --unit client --setenv GRPC_DNS_RESOLVER=native --setenv PYTHONDONTWRITEBYTECODE=1 $(readlink -f /srv/shop/venv)/bin/python /root/client.py");
     web1.wait_for("test -s answers");
     web1.put_file("/root/shop/VERSION", BAD_VERSION);

@@ -1,4 +1,4 @@
-//! Java from Debian: a WAR in Tomcat, and a JAR with Tomcat inside, as Spring Boot has it.
+//! Java from Debian's packages: a WAR in Tomcat, and a JAR with embedded Tomcat, as in Spring Boot.
 
 use baton_tests::lab::LabServer;
 

@@ -1,4 +1,4 @@
-//! The setups by hand in `tests/steps/applications`, each with software that others have written.
+//! Follows the manual setups in `tests/steps/applications`, each with real third-party software.
 
 mod files;
 mod grpc;
@@ -14,22 +14,22 @@ use baton_tests::lab::{Lab, LabImage, LabServer};
 /// Version whose pages fail with status 500, or are missing.
 const BAD_VERSION: &str = "xx";
 
-/// Lets the bad version wait less long for its probe to pass, and puts the page's file aside.
+/// Shortens the probe's deadline for the bad version, and saves a copy of the guide's `baton.toml`.
 const SHORT_DEADLINE: &str = r#"cp shop/baton.toml . && sed -i '/^deadline/d; s/^\[ready\]/&\ndeadline = "25s"/' shop/baton.toml"#;
 
-/// Application, whose sources are in `/root/shop` on `web1`. All its versions have names of the same length, so that a cache cannot
-/// tell their files apart by size.
+/// An application under test, with its sources in `/root/shop` on `web1`. All its version names
+/// have the same length, so that a cache cannot tell their files apart by size.
 struct GalleryApp {
     guide: &'static str,
     port: u16,
-    /// Makes the sources those of a version.
+    /// Changes the sources to a given version.
     edit: fn(&LabServer, &str),
-    /// Page that says `shop VERSION`, and a static file that does.
+    /// Paths of a page and of a static file, which both contain `shop VERSION`.
     page: &'static str,
     file: &'static str,
-    /// Arguments of curl that store the word `cat` on a server, and the path that has it then.
+    /// curl arguments that upload the word `cat`, and the path at which it is then served.
     upload: Option<(&'static str, &'static str)>,
-    /// Whether a server is drained, so that no user meets the bad version.
+    /// Whether a server is drained during its update, so that no user reaches the bad version.
     is_drained: bool,
 }
 
@@ -54,11 +54,12 @@ impl GalleryApp {
         self.check_bad_release_update_and_rollback(lab, 20);
     }
 
-    /// Runs the first deployment, connects the balancer, and returns what the deployment has said.
+    /// Runs the first deployment, connects the balancer, and returns the deployment's output.
     fn deploy_first_version(&self, lab: &Lab) -> String {
         let web1 = &lab["web1"];
         web1.wait_for("baton group list -o json | grep '\"members\":2'");
-        // Files meet users until their probe has failed, and the share of these requests depends on the default times.
+        // A release of files gets traffic until its probe has failed. The share of failed requests
+        // is asserted for the default timing.
         if self.is_drained {
             web1.output("baton group set web --min-healthy 2s");
         }
@@ -74,7 +75,7 @@ impl GalleryApp {
         output
     }
 
-    /// Goes through a bad release, an update and a rollback, with this number of requests in a second.
+    /// Runs a bad release, an update and a rollback, at `rate` requests per second.
     fn check_bad_release_update_and_rollback(&self, lab: &Lab, rate: u32) {
         let (web1, [deploy, roll_back]) = (&lab["web1"], exact_steps(self.guide, "Deploy"));
         let load = || LoadClient::browse_at((lab["lb1"].address, 80).into(), self.page, rate);
@@ -115,7 +116,8 @@ impl GalleryApp {
         }
     }
 
-    /// Asserts that during a rollout of files, each server's page and static file get their new version together.
+    /// Asserts that during a rollout of files, each server's page and static file get their new
+    /// version together.
     fn assert_atomic_switch(&self, lab: &Lab, rate: u32, rollout: impl FnOnce()) {
         if self.is_drained {
             return rollout();
@@ -132,19 +134,21 @@ impl GalleryApp {
         }
         rollout();
         for server in web_servers(lab) {
-            // A page that lags behind the file, or leads it, would make the version change more than once.
+            // A page that lags behind the file, or leads it, would make the version change more
+            // than once.
             let seen = server.output("systemctl stop look && grep -o 'shop v.' seen | uniq -c");
             assert_eq!(seen.lines().count(), 2, "{}: {seen}", server.name);
         }
     }
 
-    /// Runs curl on a server. `$AT` in its arguments is the application there.
+    /// Runs curl on a server. `$AT` in the arguments is the application's local URL.
     fn curl(&self, server: &LabServer, arguments: &str) -> String {
         let at = format!("http://127.0.0.1:{}", self.port);
         server.output(&format!("AT={at}; curl -sSf -H 'Host: shop.example' {arguments}"))
     }
 
-    /// Asks each server as a browser does that has the static file of the version before in its cache.
+    /// Asserts that each server serves `version`, even to a browser that has cached the previous
+    /// version's static file.
     #[track_caller]
     fn assert_version(&self, lab: &Lab, version: &str) {
         let cached = format!(

@@ -1,4 +1,4 @@
-//! Next.js from npm, whose pages name scripts that only one release has.
+//! Next.js from npm, whose pages refer to scripts that exist in only one release.
 
 use baton_tests::guide::{exact_steps, steps};
 
@@ -6,7 +6,8 @@ use super::{start, web_servers};
 
 const GUIDE: &str = include_str!("../../../steps/applications/next.txt");
 
-/// Builds two versions on this machine, because the servers of a lab reach no index of packages. The page is rendered again each second.
+/// Builds two versions on the host, because the lab's servers cannot reach a package registry. The
+/// page is rendered again every second.
 const BUILD: &str = r#"mkdir -p pages ../built && export NEXT_TELEMETRY_DISABLED=1
     echo '{"scripts": {"build": "next build", "start": "next start"}}' >package.json
     echo 'module.exports = { output: "standalone" }' >next.config.js

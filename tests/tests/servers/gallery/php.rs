@@ -8,7 +8,8 @@ use super::{BAD_VERSION, GalleryApp, start, web_servers};
 
 const GUIDE: &str = include_str!("../../../steps/applications/php.txt");
 
-/// Starts the servers, with nginx on `web1` and Apache on `web2`. PHP-FPM gets the page's name on each release of Debian.
+/// Starts the servers, with nginx on `web1` and Apache on `web2`. PHP-FPM's unit gets the name that
+/// the guide uses, whatever the version of Debian.
 fn start_web_servers() -> Option<Lab> {
     let lab = start()?;
     lab["web1"].output(
@@ -26,7 +27,8 @@ fn set_up(lab: &Lab, application: &str) {
     }
 }
 
-/// Copies WordPress out of Debian's layout into that of its own archive. A plugin adds the version to the login page.
+/// Copies Debian's WordPress into the layout of the upstream archive. A plugin adds the version to
+/// the login page.
 const WORDPRESS: &str = "cp -rL /usr/share/wordpress shop && cd shop && rm wp-config.php && mkdir wp-content/mu-plugins && chmod -R a+rX .";
 
 const WP_CONFIG: &str = "<?php
@@ -75,7 +77,8 @@ fn a_running_wordpress_keeps_its_uploads_and_fails_no_request() {
         upload: None,
         is_drained: false,
     };
-    // The database is in memory: on the disk that all labs share, its syncs can hold up every request for seconds.
+    // The database is in memory: on the disk that all labs share, its syncs can hold up every
+    // request for seconds.
     lab["lb1"].output(
         "sed -i /^bind-address/d /etc/mysql/mariadb.conf.d/50-server.cnf \
         && cp -a /var/lib/mysql /dev/shm && mount --bind /dev/shm/mysql /var/lib/mysql && systemctl start mariadb \
@@ -113,7 +116,8 @@ fn a_running_wordpress_keeps_its_uploads_and_fails_no_request() {
     }
 }
 
-/// Files of a small application around Debian's Laravel. Its job writes a note and the version of the worker into the database.
+/// Files of a small application around Debian's Laravel. Its job writes a note and the version of
+/// the worker into the database.
 const LARAVEL: [(&str, &str); 11] = [
     ("bootstrap/app.php", "<?php require 'Illuminate/autoload.php'; require __DIR__ . '/../app/Jobs/Note.php';
         $app = new Illuminate\\Foundation\\Application(dirname(__DIR__));
@@ -195,7 +199,7 @@ fn laravel_migrates_each_database_restarts_its_worker_and_fails_no_request() {
     web1.output("baton deploy ./shop -g web");
     assert_worker("v2");
 
-    // The site's user has planted a link among its caches, which root must not follow.
+    // The site's user plants a symlink among its caches, which root must not follow.
     web1.put_file("/root/private/key", "secret");
     web1.output("cd -P /var/www/shop/bootstrap/cache && sudo -u www-data ln -s $PWD/../../../../../root/private planted");
     assert!(web1.output("baton unadopt -g web 2>&1").contains("these workers have stopped"));
@@ -203,7 +207,7 @@ fn laravel_migrates_each_database_restarts_its_worker_and_fails_no_request() {
     assert_eq!(site.curl(web1, "$AT/cart"), "shop v2");
 }
 
-/// Copies DokuWiki out of Debian's layout into that of its own archive.
+/// Copies Debian's DokuWiki into the layout of the upstream archive.
 const DOKUWIKI: &str = "cp -rL /usr/share/dokuwiki shop && cd shop && rm -rf inc/preload.php conf data \
     && cp -rL /etc/dokuwiki conf && cp -rL /var/lib/dokuwiki/data data && chmod -R a+rX . && cp doku.php ..";
 

@@ -48,7 +48,7 @@ fn django_with_celery_fails_no_request() {
             "systemctl start nginx && install -m 600 <(echo SECRET_KEY=not-for-real) /etc/shop.env",
         );
     }
-    // The servers of a lab reach no index of packages.
+    // The lab's servers cannot reach a package registry.
     let download = "python3 -m venv ../venv && ../venv/bin/pip download --quiet";
     web1.fetch(&format!("{download} {}", DJANGO_PACKAGES.replace('\n', " ")), "/srv/wheels");
     web1.put_file("/etc/pip.conf", "[global]\nno-index = true\nfind-links = /srv/wheels\n");
@@ -96,7 +96,8 @@ process.on("SIGTERM", () => {
 });
 "#;
 
-/// Two clients that reconnect as the page says, and record each version and each other end of their connection.
+/// Two WebSocket clients that reconnect as the guide describes. They record each version, and each
+/// unexpected close code.
 const LISTENERS: &str = r#"
 const record = (line) => require("fs").appendFileSync("/tmp/heard", `${line}\n`);
 function listen() {

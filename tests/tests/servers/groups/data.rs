@@ -1,4 +1,4 @@
-//! Data of users in the paths of `persist`, and what the processes of a group leave behind.
+//! User data in the `persist` paths, and files and processes that a group's processes leave behind.
 
 use baton_tests::lab::{Lab, LabImage};
 
@@ -31,7 +31,7 @@ fn start(names: &[&str], options: &str) -> Option<Lab> {
 fn built_release_starts_after_adding_persist_and_leaving_servers_list_their_data() {
     let Some(lab) = start(&["web1", "web2", "web3", "web4"], "") else { return };
     let web = &lab["web1"];
-    // Like a script of pip, this one has the full path of its build.
+    // Like the scripts that pip installs, this one contains the absolute path of its build.
     web.put_file("/root/shop/build.sh", r#"printf '#!/bin/sh\ncd %s\necho hello >uploads/greeting\nexec python3 -m http.server $1\n' "$PWD" >real; printf '#!/bin/sh\nexec sh %s/real $1\n' "$PWD" >serve; chmod +x serve"#);
     let release = SERVICE.replace(r#""python3", "-m", "http.server""#, r#""./serve""#);
     web.put_file(
@@ -92,7 +92,8 @@ fn data_in_the_service_home_is_reported_but_caches_are_not() {
     assert!(is_reported("baton --ssh dev@web2 leave"));
 }
 
-/// The first run of `mail` leaves a process that waits for the second run, and then fails. That of `stuck` never ends.
+/// The first run of `mail` leaves a background process that waits for the second run, and then
+/// fails. The background process of `stuck` never exits.
 const JOBS: &str = r#"
 [[job]]
 name = "mail"

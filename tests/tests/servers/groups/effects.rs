@@ -1,4 +1,5 @@
-//! Each setting of a group with each kind of service: the service sees the effect, or the command has said that it will not.
+//! Tries each group setting with each kind of service. Either the setting takes effect, or the
+//! command warns that it does not.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +7,8 @@ use baton_tests::lab::{Lab, LabImage, LabServer};
 
 use super::run_logged;
 
-/// Service in the shell. It shows its variables, its port, and the data of `persist` at `/cgi-bin/show`.
+/// CGI script for `/cgi-bin/show`. It prints its variables, and counts its calls in the `persist`
+/// directory.
 const SHOW: &str =
     "#!/bin/sh\necho\necho x >>../data/n\necho \"key=$KEY var=$VAR kept=$(grep -c . ../data/n)\"\n";
 
@@ -17,7 +19,7 @@ const DRAIN: &str = "[drain]\nbalancer_delay = '100ms'\n";
 
 const READY: &str = "[ready]\nhttp = 'http://127.0.0.1:${port}/'\n";
 
-/// Kind of service.
+/// A kind of service: one row of the test matrix.
 struct ServiceCase {
     name: &'static str,
     kind: Option<&'static str>,
@@ -29,7 +31,8 @@ struct ServiceCase {
 /// Options of `group create` that are settings. `env` stands for the variables.
 const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-port"];
 
-/// Options that have no effect on a service. The tests of the preparation, `containers`, `domains` and `cloud` have them.
+/// Options that have no effect on a service. The modules `provisioning`, `containers`, `domains`
+/// and `cloud` test them.
 const OTHER_OPTIONS: [&str; 20] = [
     "--request-timeout",
     "--max-upload",
@@ -80,7 +83,8 @@ const CASES: [ServiceCase; 7] = [
     },
 ];
 
-/// Writes the project of a row, and prepares the server as a person would. Returns the words that deploy it.
+/// Writes the project of a case, and prepares the server as an admin would. Returns the command
+/// that deploys it.
 fn put_project(server: &LabServer, case: &ServiceCase, port: u16) -> String {
     let (name, env) = (case.name, "env = { VAR = '${colour}' }");
     let section = match name {
@@ -127,7 +131,7 @@ fn put_project(server: &LabServer, case: &ServiceCase, port: u16) -> String {
     format!("baton deploy {}/{name} -g {name}", if name == "adopted" { "/root" } else { "/srv" })
 }
 
-/// Returns the settings that take effect, and those of which a command has said that they do not.
+/// Returns the settings that took effect, and those that a command reported as having no effect.
 fn run_case(server: &LabServer, case: &ServiceCase, port: u16) -> [BTreeSet<&'static str>; 2] {
     let (name, deploy) = (case.name, put_project(server, case, port));
     let kind = case.kind.map(|it| format!("--kind {it} --yes")).unwrap_or_default();

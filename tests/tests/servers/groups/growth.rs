@@ -1,4 +1,4 @@
-//! From two servers to ten, without a file that anybody edits.
+//! A group grows from two servers to ten, and nobody edits a file on the new servers.
 
 use baton_tests::client::LoadClient;
 use baton_tests::guide::{command, exact_steps};
@@ -11,17 +11,18 @@ use crate::shop::assert_none_failed;
 
 const NEW_SERVERS: [&str; 8] = ["web3", "web4", "web5", "web6", "web7", "web8", "web9", "web10"];
 
-/// Value with all that a shell, systemd or a dotenv file would change.
+/// A value with every character that a shell, systemd or a dotenv parser would mangle.
 const TRICKY_VALUE: &str = " s3cr3t 'a' \"b\" \\n \\ $HOME `c` %n # ä\r\n\tend\\\n";
 
-/// Prints a web page as a person who has signed in sees it.
+/// Script that signs in to the web UI, and prints a page.
 const PAGE: &str = r#"
 code=$(baton web | sed -n 's/.*sign-in=//p')
 token=$(curl -s -H 'Content-Type: application/json' -d "{\"code\": \"$code\"}" localhost:7403/session | cut -d'"' -f4)
 curl -fsN -m 2 -H "Authorization: Bearer $token" "localhost:7403/live?page=$1"
 "#;
 
-/// All that a server shows of its mesh, each with a word that only a real answer has.
+/// Every way in which a server shows its mesh, each with a word that proves that the command has
+/// worked.
 const INSPECTION_COMMANDS: [(&str, &str); 18] = [
     ("baton status; baton status -o json", "web10"),
     ("baton audit; baton audit -o json", "STRIPE_KEY"),

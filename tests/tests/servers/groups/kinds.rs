@@ -1,4 +1,5 @@
-//! Settings of a group with nginx, two slots, builds, a boot, files of the servers, and an adopted unit.
+//! Group settings combined with nginx, two slots, builds, a reboot, local `node.toml` files, and an
+//! adopted unit.
 
 use baton_tests::client::LoadClient;
 use baton_tests::guide::{command, exact_steps};

@@ -1,4 +1,5 @@
-//! Adoption from a laptop, and new servers that get the adopted service.
+//! Adoption from a laptop, and `baton server add --like`, which copies the adopted service to new
+//! servers.
 
 use baton_tests::client::LoadClient;
 use baton_tests::lab::LabImage;

@@ -1,4 +1,4 @@
-//! Groups, variables and secrets that are set once for all servers.
+//! Group settings, variables and secrets, which are set once for all servers of a group.
 
 mod data;
 mod effects;
@@ -22,7 +22,8 @@ command = ["gunicorn", "--threads", "8", "--bind", "0.0.0.0:${port}", "shop:app"
 http = "http://127.0.0.1:${port}/"
 "#;
 
-/// Service that shows a variable at `/env/NAME`. With some values of its key, it does not start, or fails at `/pay`.
+/// Service that shows a variable at `/env/NAME`. If `STRIPE_KEY` starts with `fatal`, it does not
+/// start; with `expired`, it fails at `/pay`.
 const SHOP: &str = r#"
 import os
 KEY = os.environ.get("STRIPE_KEY", "")
@@ -42,14 +43,16 @@ fn put_shop(server: &LabServer, more: &str) {
     server.put_file("/root/shop/shop.py", SHOP);
 }
 
-/// Returns the value that the service on a server has, on whichever of its ports.
+/// Returns the value of a variable as the service on `server` sees it, from whichever slot
+/// responds.
 fn env_value(server: &LabServer, name: &str) -> String {
     server
         .shell(&format!("curl -sf localhost:8000/env/{name} || curl -sf localhost:8001/env/{name}"))
         .stdout
 }
 
-/// Runs `baton`, and returns all output. The command must end with this exit code.
+/// Runs a shell command, prints it with its output, and returns the output. The command must exit
+/// with `code`.
 #[track_caller]
 fn run_logged(server: &LabServer, line: &str, code: i32) -> String {
     let output = server.shell(&format!("({line}) 2>&1")).assert_code(code).stdout;
@@ -57,7 +60,8 @@ fn run_logged(server: &LabServer, line: &str, code: i32) -> String {
     output
 }
 
-/// Starts these machines beside a laptop, and makes `web1` and `web2` a mesh with the witness `lb1`, where nginx runs.
+/// Starts a laptop and a mesh of `web1`, `web2` and the witness `lb1`, which runs nginx. The
+/// machines in `more` stay outside the mesh.
 pub(crate) fn start_with_laptop(system: LabImage, more: &[&str]) -> Option<Lab> {
     let lab =
         Lab::start_with(system, ["laptop", "web1", "web2", "lb1"].iter().chain(more).copied())?;
@@ -71,7 +75,8 @@ pub(crate) fn start_with_laptop(system: LabImage, more: &[&str]) -> Option<Lab> 
     Some(lab)
 }
 
-/// Like [`run_logged`], for the person at the laptop.
+/// Runs a shell command as the laptop's user, and returns stdout and stderr. The command must exit
+/// with `code`.
 #[track_caller]
 pub(crate) fn run_on_laptop(lab: &Lab, line: &str, code: i32) -> String {
     lab["laptop"].run_as_user(&format!("({line}) 2>&1")).assert_code(code).stdout

@@ -1,4 +1,4 @@
-//! Static sites, PHP and containers from a laptop, with no file edited on a web server.
+//! Static and PHP sites that are provisioned from a laptop, without editing a file on a web server.
 
 use baton_tests::client::LoadClient;
 use baton_tests::lab::{Lab, LabImage};
@@ -9,7 +9,7 @@ use crate::shop::assert_none_failed;
 const SITE: &str =
     "server { listen 80 default_server; location / { include /etc/nginx/baton/web.conf; } }";
 
-/// Package manager that brings back the program which a test has hidden.
+/// Fake `apt-get` that logs its arguments, and restores the nginx binary that the test has hidden.
 const APT: &str = "#!/bin/sh\necho \"$*\" >>/root/apt\ncase $* in *install*nginx*) mv /root/nginx /usr/sbin;; esac\n";
 
 fn enable_site(lab: &Lab) {
@@ -17,7 +17,8 @@ fn enable_site(lab: &Lab) {
     lab["lb1"].output("systemctl reload nginx");
 }
 
-/// Returns the answers of these web servers to a path.
+/// Fetches `path` from the web servers with these numbers, and returns the bodies, separated by
+/// spaces.
 fn responses(lab: &Lab, servers: &str, path: &str) -> String {
     lab["lb1"]
         .output(&format!("for n in {servers}; do curl -s web$n:8000{path}; echo; done | xargs"))
@@ -37,7 +38,7 @@ fn static_site_grows_and_rolls_back_and_a_signed_command_alone_provisions_nothin
     let shown = run_on_laptop(&lab, create, 2);
     assert!(shown.contains("listen 8000") && shown.contains("--yes"), "{shown}");
     assert_eq!(shown.matches("install the packages nginx").count(), 1, "{shown}");
-    // This is all that a stolen key for orders can do.
+    // This is all that a stolen key for operator commands can do.
     let submitted = run_logged(web1, &format!("{create} --prepared"), 0);
     assert!(submitted.contains("on web1, web2: --kind has no effect"), "{submitted}");
     assert_eq!([web1, web2].map(|it| it.output(traces)), ["", ""]);

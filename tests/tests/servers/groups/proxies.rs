@@ -1,4 +1,5 @@
-//! Addresses from which a service believes that a request came by HTTPS.
+//! Trusted proxies: the addresses whose `X-Forwarded-Proto` a service accepts
+//! (`FORWARDED_ALLOW_IPS`).
 
 use baton_tests::client::LoadClient;
 use baton_tests::lab::Lab;
@@ -13,7 +14,7 @@ const APP: &str = "def app(request, answer):
     answer('200 OK', [('Content-Length', str(len(request['wsgi.url_scheme'])))])
     return [request['wsgi.url_scheme'].encode()]";
 
-/// Page of BusyBox that decides as gunicorn does.
+/// CGI script for BusyBox that checks `FORWARDED_ALLOW_IPS` as gunicorn does.
 const PAGE: &str = r#"#!/bin/sh
 peer=${REMOTE_ADDR#[}
 case ,$FORWARDED_ALLOW_IPS, in *,${peer%]},*) scheme=https;; *) scheme=http;; esac

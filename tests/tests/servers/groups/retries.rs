@@ -1,4 +1,5 @@
-//! The command after a failure: a corrected setting, a hotfix beside a dead server, and a question that gets no answer.
+//! Retrying after a failure: a corrected setting, a hotfix while a server is dead, and a
+//! confirmation prompt that gets no answer.
 
 use baton_tests::lab::{Lab, LabImage};
 
@@ -74,7 +75,7 @@ fn one_command_deploys_a_hotfix_despite_a_dead_server() {
     run_on_laptop(&lab, advice, 0);
     assert_eq!(lb.output("curl -sf localhost"), "v2");
 
-    // The consent has ended with its deployment, and the dead server needs no second port.
+    // `--allow-downtime` applies to one deployment only, and the dead server needs no second port.
     assert!(
         run_on_laptop(&lab, "echo v3 >index.html && baton deploy --version v3", 2)
             .contains("add --allow-downtime")
@@ -129,7 +130,8 @@ fn reinstalled_server_gets_its_roles_after_an_interrupted_replacement() {
         "{rejected}"
     );
     web2.output("! systemctl is-active baton && test ! -e /var/lib/baton/mesh");
-    // A setup that does not check the names leaves no daemon that keeps trying.
+    // `baton init` does not check the names first. When it fails, it must leave no daemon that
+    // keeps trying to join.
     let rejected = run_on_laptop(&lab, "baton init acme --with dev@web1,dev@web2", 1);
     assert!(rejected.contains("another node is called web2"), "{rejected}");
     web2.output("! systemctl is-active baton && test ! -e /var/lib/baton/mesh");

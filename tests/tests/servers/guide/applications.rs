@@ -16,7 +16,7 @@ fn django_gets_a_writable_directory_for_uploads() {
     run_on_laptop(&lab, &format!("echo \"{database}\" >>shop/settings.py"), 0);
     let mut reader = PageReader::new(&lab, "applications");
     reader.run_through("new");
-    // The part `laptop` has the mirror from which a release gets its own Python.
+    // Only the tests in `laptop` have the mirror from which a release gets its own Python.
     run_on_laptop(&lab, "sed -i '/^python = /d' baton.toml", 0);
     reader.run_through("deploy");
     assert_eq!(distinct_responses(&lab, "shop.example"), "hello there");

@@ -1,4 +1,4 @@
-//! Daily work with a service that runs.
+//! The guide's pages on daily work with a running service.
 
 use baton_tests::lab::laptop::LAPTOP;
 

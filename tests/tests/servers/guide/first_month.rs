@@ -1,4 +1,4 @@
-//! Pages for a single server, for a database with its dumps, and for colleagues.
+//! The guide's pages on a single server, on a database and its dumps, and on teams.
 
 use baton_tests::lab::laptop::{LAPTOP, PROJECT};
 use baton_tests::lab::{Lab, LabImage};
@@ -25,7 +25,7 @@ const ORDERS_RELEASE: &str = "service = 'shop'\n[run]\ncommand = ['python3', 'sh
 #[test]
 fn one_bare_server_gets_a_site_an_update_and_a_rollback_without_a_failed_request() {
     let Some(lab) = start_bare_servers(&["web1"], "web1") else { return };
-    // certbot brings Python to the server.
+    // The server gets Python as a dependency of certbot.
     lab[LAPTOP].put_in_project("Procfile", "web: python3 -m http.server --directory pages $PORT\n");
     lab[LAPTOP].put_in_project("pages/index.html", "v1");
     let mut reader = PageReader::new(&lab, "one-server");

@@ -1,4 +1,4 @@
-//! "From two servers to twenty", behind each balancer.
+//! Follows the page "From two servers to twenty", behind HAProxy and behind nginx.
 
 use baton_tests::client::LoadClient;
 use baton_tests::lab::Lab;
@@ -11,7 +11,7 @@ use crate::shop::{assert_none_failed, wait_until};
 
 const UNIT: &str = "[Service]\nWorkingDirectory=/srv/shop\nExecStart=/usr/bin/node shop.js 8000\n[Install]\nWantedBy=multi-user.target\n";
 
-/// Without retries, a balancer hides no restart that was not drained.
+/// Retries are off, so that the balancer cannot hide a restart that was not drained.
 const HAPROXY: &str = "frontend public\n bind :80\n default_backend shop\nbackend shop\n balance roundrobin\n retries 0\n \
                        server web1 web1:8000 check\n server web2 web2:8000 check\n";
 const NGINX: &str = "upstream shop { server web1:8000; server web2:8000; }\n\

@@ -1,4 +1,5 @@
-//! The pages in `docs/guide`, word for word, from a laptop and with default settings but for a shorter `min_healthy`.
+//! Follows the pages in `docs/guide` verbatim from a laptop, with default settings except for a
+//! shorter `min_healthy`.
 
 mod applications;
 mod deployments;
@@ -12,7 +13,8 @@ use baton_tests::lab::{Lab, LabImage};
 
 use crate::groups::{run_on_laptop, start_with_laptop};
 
-/// Service that answers with its version, and at `/NAME` with a variable. The version `bad` passes its probe, and fails all else.
+/// Service that answers with its version, and at `/NAME` with a variable. The version `bad` passes
+/// its probe, and fails all else.
 const SHOP: &str = "const version = require('fs').readFileSync('VERSION', 'utf8');
 require('http').createServer(({ url }, response) => {
   if (version == 'bad' && url != '/health') { console.error('Error: PAYMENT_URL is not set'); response.statusCode = 500; }
@@ -21,7 +23,7 @@ require('http').createServer(({ url }, response) => {
 
 const RELEASE: &str = "service = 'shop'\nexclude = ['.env*']\n[run]\ncommand = ['node', 'shop.js', '${port}']\n[ready]\nhttp = 'http://127.0.0.1:${port}/health'\n";
 
-/// Commands that ask before they change a server.
+/// Commands that ask for confirmation before they change a server.
 const PROMPTING_COMMANDS: [&str; 4] =
     ["group create", "group convert", "server add", "server replace"];
 
@@ -30,7 +32,8 @@ pub(crate) fn read_guide_page(name: &str) -> String {
         .unwrap()
 }
 
-/// Person who follows a page from its top. The part fails if a command is left out.
+/// Simulates an admin who follows a guide page from the top. This part of the test suite fails if a
+/// command of a page is never run.
 struct PageReader<'a> {
     lab: &'a Lab,
     steps: std::vec::IntoIter<GuideStep<'static>>,
@@ -41,7 +44,8 @@ impl<'a> PageReader<'a> {
         Self { lab, steps: all_steps(read_guide_page(name).leak()).into_iter() }
     }
 
-    /// Follows the instructions before the next command with these words, and returns that command.
+    /// Runs the steps before the next command that contains `pattern`, and returns that command
+    /// without running it.
     #[track_caller]
     fn advance_to(&mut self, pattern: &str) -> GuideStep<'static> {
         loop {
@@ -84,7 +88,7 @@ impl<'a> PageReader<'a> {
     }
 }
 
-/// Starts a mesh as the README has it after `baton init`.
+/// Starts a mesh in the state that the README reaches after `baton init`.
 fn start_mesh(more: &[&str]) -> Option<Lab> {
     let lab = start_with_laptop(LabImage::Standard, more)?;
     lab.start_authority(90 * 24 * 3600);
@@ -107,7 +111,7 @@ fn start_shop(more: &[&str]) -> Option<Lab> {
     Some(lab)
 }
 
-/// Writes the project. Its repository on GitHub is one on `web1`.
+/// Writes the project. A bare repository on `web1` stands in for GitHub.
 fn put_shop(lab: &Lab) {
     for (path, text) in
         [("shop.js", SHOP), (".gitignore", ".env*\n"), (".env.production", "GREETING=hello\n")]
@@ -134,7 +138,7 @@ fn commit(lab: &Lab, version: &str) {
     );
 }
 
-/// Returns the different answers that users get at an address.
+/// Returns the distinct responses to eight requests.
 fn distinct_responses(lab: &Lab, address: &str) -> String {
     lab[LAPTOP].output(&format!(
         "for i in $(seq 8); do curl -sfL {address} || printf failed; echo; done | sort -u | xargs"

@@ -1,4 +1,4 @@
-//! Servers that come, go, reboot and die.
+//! The guide's pages on servers that join, leave, reboot and die.
 
 use baton_tests::lab::laptop::LAPTOP;
 

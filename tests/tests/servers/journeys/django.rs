@@ -1,5 +1,5 @@
-//! The admin of Django, with neither `SECURE_PROXY_SSL_HEADER` nor `CSRF_TRUSTED_ORIGINS`. The update changes a style sheet and a
-//! script, whose names WhiteNoise takes from their content.
+//! The Django admin site, with neither `SECURE_PROXY_SSL_HEADER` nor `CSRF_TRUSTED_ORIGINS`. The
+//! update changes a style sheet and a script, whose names WhiteNoise derives from their content.
 
 use baton_tests::browser::BrowserAction::{Attach, Click, Download, Fill, Open, See};
 use baton_tests::lab::Lab;

@@ -1,5 +1,6 @@
-//! Applications that others wrote, through the README's commands: on bare servers, with real apt, HTTPS, the proposed `baton.toml` and
-//! default settings. A browser uses each one through an update and a rollback.
+//! Deploys third-party applications with the README's commands: on bare servers, with real apt,
+//! HTTPS, the proposed `baton.toml` and default settings. A browser uses each application during an
+//! update and a rollback.
 
 mod django;
 mod next;
@@ -16,7 +17,8 @@ use crate::groups::run_on_laptop;
 const README: &str = include_str!("../../../../README.md");
 const DOMAIN: &str = "shop.example";
 
-/// Database `shop` on the host `laptop`, for the user `shop` with the password in the variable `DB_PASSWORD`.
+/// Database `shop` on the host `laptop`, for the user `shop` with the password in the variable
+/// `DB_PASSWORD`.
 #[derive(Clone, Copy)]
 enum Database {
     Postgres,
@@ -37,23 +39,25 @@ impl Database {
     }
 }
 
-/// Application, and what a person does with it.
+/// An application, and what the admin and a visitor do with it.
 struct Journey {
-    /// Arguments of each `apt-get install` that the mirror must serve, besides those for the balancer.
+    /// Arguments of each `apt-get install` that the mirror must serve, besides those for the
+    /// balancer.
     packages: &'static [&'static str],
     database: Database,
-    /// Writes the project on the laptop, and provides what its build fetches. Returns false if the test is skipped.
+    /// Writes the project on the laptop, and provides what its build fetches. Returns false if the
+    /// test is skipped.
     project: fn(&Lab) -> bool,
-    /// Lines that the person types after `baton new`, and after the first deployment.
+    /// Shell commands that the admin runs after `baton new`, and after the first deployment.
     after_new: &'static str,
     after_deploy: &'static str,
     /// Directory that the servers share.
     uploads: Option<&'static str>,
-    /// Login and upload.
+    /// Browser actions that run once: login and upload.
     first_actions: &'static [BrowserAction],
-    /// Actions that are repeated until the end.
+    /// Browser actions that repeat until the test ends.
     repeated_actions: &'static [BrowserAction],
-    /// Line that changes the project, and the path that then shows "second edition".
+    /// Shell command that changes the project, and the path that then shows "second edition".
     update: (&'static str, &'static str),
 }
 

@@ -6,7 +6,7 @@ use baton_tests::lab::laptop::{LAPTOP, PROJECT};
 
 use super::{Database, Journey};
 
-/// Builds both versions on this machine, because a lab reaches no index of packages.
+/// Builds both versions on the host, because a lab cannot reach a package registry.
 const BUILD: &str = r#"mkdir -p ../next/pages ../next/public && cd ../next && export NEXT_TELEMETRY_DISABLED=1
     echo '{"scripts": {"build": "next build"}}' >package.json && touch public/favicon.ico
     echo 'module.exports = { output: "standalone" }' >next.config.js

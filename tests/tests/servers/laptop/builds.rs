@@ -1,4 +1,5 @@
-//! Builds and secrets on their way from a laptop: each group gets its own build, and nobody else gets anything.
+//! Builds that are started from a laptop. Each group gets its own build, and sources and secrets
+//! leak to nobody else.
 
 use std::process::Stdio;
 
@@ -8,7 +9,8 @@ use baton_tests::package::debian_package;
 
 use super::{assert_contains_all, run_as_user};
 
-/// Project whose build writes a variable into its page and a token into a file, and waits while the server has `/srv/hold`.
+/// Project whose build writes a variable into its page and a token into a file, and waits while the
+/// server has `/srv/hold`.
 const RELEASE: &str = r#"
 service = "shop"
 [build]
@@ -128,7 +130,8 @@ fn sources_and_secrets_leak_to_no_user_or_journal_and_are_deleted_after_the_buil
     web.wait_for("! grep -rqs canary-of-build /var/tmp /run/baton-env");
     assert_eq!(web.shell("journalctl --sync; journalctl -o cat | grep canary").stdout, "");
 
-    // `script` gives the command a terminal, and ssh would take ~V for a key of its own.
+    // `script` gives the command a terminal, where ssh could take `~V` for one of its escape
+    // sequences.
     let typed = r#"shown() { timeout 50 sh -c "until grep -qs '$1' ~/screen; do sleep 0.1; done"; }
         (shown 'Value of'; printf '~Vx9\npass\n'; shown 'KEY for') | timeout 60 script -qefc 'baton env set KEY' ~/screen"#;
     run_as_user(laptop, typed, 0);

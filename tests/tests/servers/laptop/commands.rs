@@ -1,4 +1,4 @@
-//! The page about laptops, and the logs of a group.
+//! The commands of `docs/guide/laptop.md`, and `baton logs` for a group.
 
 use baton_tests::guide::{command, exact_steps};
 use baton_tests::lab::Lab;
@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use super::{GUIDE, assert_contains_all, run_as_user, start};
 
-/// Runs a command at a terminal, and answers each question for a password or a value with the next line of its input.
+/// Runs a command in a pseudo-terminal, and answers each prompt for a password or a value with the
+/// next line of standard input.
 const TERMINAL: &str = r#"
 import os, pty, re, signal, sys, time
 signal.alarm(120)

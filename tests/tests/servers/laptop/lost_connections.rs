@@ -1,4 +1,4 @@
-//! Connections that are cut, and a server that is down.
+//! Commands from a laptop whose ssh connection is cut, or whose first server is down.
 
 use baton_tests::client::LoadClient;
 use baton_tests::guide::command;
@@ -7,8 +7,9 @@ use baton_tests::lab::laptop::LAPTOP;
 use super::{GUIDE, assert_contains_all, run_as_user, start};
 use crate::shop::assert_none_failed;
 
-/// Proxy of the user's ssh configuration. It records the bytes that each connection has sent. It ends after the number of bytes in
-/// `/tmp/most`, or when `/tmp/cut` appears. If that file says `silently`, the server's end stays open.
+/// `ProxyCommand` for the user's ssh. It records how many bytes each connection has sent. It cuts
+/// the connection after the number of bytes in `/tmp/most`, or when `/tmp/cut` appears. If that
+/// file says `silently`, the server's end stays open.
 const PROXY: &str = r#"
 import os, select, socket, sys, time
 server, sent, how = socket.create_connection((sys.argv[1], 22)), 0, None
@@ -74,7 +75,7 @@ fn deploy_resumes_after_a_lost_connection_in_upload_build_and_rollout() {
     ));
     let users = LoadClient::browse((lb1.address, 80).into(), 50);
 
-    // Deploys a version, and cuts the connection once its output has a word.
+    // Deploys a version, and cuts the connection once the output matches `word`.
     let cut = |version: &str, word: &str, how: &str| {
         let line = format!(
             "rm -f /tmp/cut; printf {version} >VERSION; baton deploy >/tmp/said 2>&1 & for i in $(seq 1200); do sleep 0.05; grep -q '{word}' /tmp/said && break; done"

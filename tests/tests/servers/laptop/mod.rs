@@ -1,4 +1,4 @@
-//! Work from a machine outside the mesh, as a user who is not root.
+//! Using baton from a laptop: a machine outside the mesh, with a user who is not root.
 
 mod builds;
 mod commands;
@@ -12,7 +12,8 @@ use baton_tests::lab::{Lab, LabServer};
 
 const GUIDE: &str = include_str!("../../../../docs/guide/laptop.md");
 
-/// Project whose build waits while the server has the file `/srv/hold`. Its worker counts, and its service logs each request.
+/// Project whose build waits while the server has the file `/srv/hold`. Its worker counts, and its
+/// service logs each request.
 const RELEASE: &str = r#"
 service = "shop"
 exclude = [".env"]
@@ -37,7 +38,8 @@ def app(request, answer):
     return [VERSION]
 "#;
 
-/// Starts these machines and a laptop with the project, and founds a mesh of `web1`, `web2` and `lb1` from it.
+/// Starts these machines and a laptop with the project, and founds a mesh of `web1`, `web2` and
+/// `lb1` from it.
 fn start(more: &[&'static str]) -> Option<Lab> {
     let lab = Lab::start(["web1", "web2", "lb1", LAPTOP].into_iter().chain(more.iter().copied()))?;
     let laptop = lab.set_up_laptop_with_servers(&["web1", "web2", "lb1"]);
@@ -51,7 +53,8 @@ fn start(more: &[&'static str]) -> Option<Lab> {
     Some(lab)
 }
 
-/// Types a line, and returns all its output. It must end with this exit code.
+/// Runs a shell command as the laptop's user, and returns stdout and stderr. The command must exit
+/// with `code`.
 #[track_caller]
 fn run_as_user(laptop: &LabServer, line: &str, code: i32) -> String {
     laptop.run_as_user(&format!("({line}) 2>&1")).assert_code(code).stdout

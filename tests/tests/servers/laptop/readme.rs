@@ -1,4 +1,4 @@
-//! The README, word for word, with a project of Django.
+//! Follows the README verbatim, with a Django project.
 
 use baton_tests::guide::{GuideStep, exact_steps, steps};
 use baton_tests::lab::Lab;
@@ -28,7 +28,8 @@ printf 'SECRET_KEY=not-for-real\nGREETING="hello there"\n' | tee .env >.env.prod
 echo .env >.gitignore
 git init -q && git config user.name ann && git config user.email ann@shop.example && git add manage.py shop .gitignore && git commit -qm first"#;
 
-/// Returns the routes, with the expressions that `/` and `/cart` answer.
+/// Returns `urls.py`. `front` and `cart` are the Python expressions for the responses of `/` and
+/// `/cart`.
 fn urls(front: &str, cart: &str) -> String {
     format!(
         "import os\nfrom django.contrib import admin\nfrom django.http import HttpResponse\nfrom django.urls import path\n\
@@ -40,7 +41,8 @@ fn urls(front: &str, cart: &str) -> String {
 const GREETING: &str = "os.environ['GREETING']";
 const FAILURE: &str = "os.environ['STRIPE_KEY']";
 
-/// Sends a form as a browser does. Django accepts its `Origin` only if it knows that the request came by HTTPS.
+/// Sends a form as a browser does. Django accepts its `Origin` only if it knows that the request
+/// came by HTTPS.
 const UPLOAD: &str = "token=$(curl -sfc - -o /dev/null https://shop.example/admin/login/ | awk '/csrftoken/ { print $7 }')
     head -c 20000000 /dev/urandom | curl -sSf -b csrftoken=$token -F csrfmiddlewaretoken=$token -F photo=@- -H 'Origin: https://shop.example' https://shop.example/upload";
 
@@ -48,7 +50,7 @@ const UPLOAD: &str = "token=$(curl -sfc - -o /dev/null https://shop.example/admi
 const VISITORS: &str = r"systemd-run --unit=visitors -p RuntimeMaxSec=600 -p StandardOutput=append:/tmp/statuses \
     sh -c 'while sleep 0.5; do curl -sI --cacert /srv/pebble/root.pem https://shop.example/cart?[1-8] | grep ^HTTP; done'";
 
-/// Python with which the project runs.
+/// Where the project's Python comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PythonSource {
     /// The one that `baton new` proposes, from a mirror.

@@ -1,4 +1,5 @@
-//! Releases that bring their runtime, on servers that have none, and releases whose needs a server does not meet.
+//! Releases that bundle their runtime, on servers that have none, and releases whose requirements a
+//! server does not meet.
 
 use baton_tests::client::LoadClient;
 use baton_tests::lab::laptop::LAPTOP;
@@ -95,7 +96,7 @@ fn node_upgrade_rolls_out_and_back_and_the_runtime_is_fetched_and_sent_once() {
         &[r#""node":"22."#, r#""node":"24."#],
     );
     lb1.output("systemctl stop mirror");
-    // The runtimes must outlast this, for the next build.
+    // The cached runtimes must survive this failed clean build, because the next build needs them.
     run_as_user(laptop, "baton deploy --clean-build", 2);
     put_word("second");
     let received =

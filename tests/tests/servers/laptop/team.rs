@@ -1,4 +1,5 @@
-//! Servers as people have them, and a project with several meshes.
+//! Servers with real-world quirks, such as identical host names and logins that print text, and a
+//! project with several meshes.
 
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;

@@ -1,4 +1,4 @@
-//! The same command finishes what an interrupted one has begun.
+//! Repeating an interrupted command finishes its work.
 
 use baton_tests::lab::laptop::LAPTOP;
 
@@ -7,7 +7,8 @@ use crate::groups::run_on_laptop;
 
 const CREATE: &str = "baton group create shop --kind php --servers web1 --port 8000 --balancer web1 --domain shop.example --lines ~/lines --yes";
 
-/// Stands in for a program, and kills the preparation after each call that changes the server, once for each set of arguments.
+/// Wraps a system command, and kills the provisioning after each call that changes the server, once
+/// for each set of arguments.
 const KILLING_WRAPPER: &str = r#"#!/bin/sh
 PATH=/usr/sbin:/usr/bin:/sbin:/bin "${0##*/}" "$@"; code=$?
 case "${0##*/} $*" in apt-get* | dpkg*--configure* | systemctl\ enable* | systemctl*reload* | nginx\ -t* | id\ -gn*)
@@ -32,7 +33,7 @@ fn retry_finishes_provisioning_after_a_kill_at_each_step_and_with_a_busy_apt() {
     web1.put_file("/etc/dpkg/dpkg.cfg.d/halfway", format!("{FAIL_APT_HALFWAY}\n"));
     web1.put_file("/etc/apt/apt.conf.d/lean", "APT::Install-Recommends false;\n");
     web1.output("for name in apt-get dpkg systemctl id; do install /root/killer /usr/local/sbin/$name; done");
-    // This update has the lock of the lists until baton has met it.
+    // This update holds the lock on apt's package lists until baton has run into it.
     web1.output(
         "systemd-run /usr/bin/apt-get update '-oAPT::Update::Pre-Invoke::=touch /root/busy; until grep -qs \"Could not get lock\" /var/log/baton-apt.log; do sleep 1; done; sleep 8'",
     );
@@ -63,7 +64,7 @@ fn retry_finishes_provisioning_after_a_kill_at_each_step_and_with_a_busy_apt() {
     assert_eq!(lab[LAPTOP].output("curl -sSf https://shop.example/"), "7M");
     assert!(!run_on_laptop(&lab, CREATE, 0).contains("baton will"));
 
-    // baton's own files have this directive in both sites, until they give way.
+    // baton's own files set this directive in both sites, and must drop it when a snippet sets it.
     run_on_laptop(
         &lab,
         "mkdir ~/lines/{site,domain} && echo 'underscores_in_headers off;' | tee ~/lines/{site,domain}/own.conf && baton group set shop --lines ~/lines --yes",

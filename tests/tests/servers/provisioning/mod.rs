@@ -1,4 +1,5 @@
-//! Bare servers with real apt: they converge after any interruption, get a person's own lines, and are clean after a removal.
+//! Provisioning of bare servers with real apt. It converges after any interruption, installs the
+//! admin's config snippets, and cleans up when a group is removed.
 
 mod interruptions;
 mod removal;
@@ -13,7 +14,8 @@ use crate::groups::run_on_laptop;
 
 const PHP_PACKAGES: &str = "nginx php-fpm php-cli php-curl php-gd php-intl php-mbstring php-mysql php-pgsql php-sqlite3 php-xml php-zip";
 
-/// Starts bare servers with a mirror and an authority, for which `shop.example` leads to `balancer`.
+/// Starts bare servers with an apt mirror and a certificate authority. `shop.example` resolves to
+/// `balancer`.
 pub(crate) fn start_bare_servers(servers: &[&str], balancer: &str) -> Option<Lab> {
     let mut lab = Lab::start_with(LabImage::SupportHost, [LAPTOP])?;
     lab.switch_to(LabImage::Bare).and_then(|()| lab.add(servers.iter().copied())).unwrap();

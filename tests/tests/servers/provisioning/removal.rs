@@ -1,11 +1,12 @@
-//! A removed group leaves only what the command lists, and takes nothing from another one.
+//! Removing a group leaves only the files that the command lists, and does not touch other groups.
 
 use baton_tests::lab::laptop::LAPTOP;
 
 use super::{deploy, start_bare_servers};
 use crate::groups::run_on_laptop;
 
-/// Lists the paths with the name of the group, its service or its domain, and the settings that mention it.
+/// Lists the paths with the name of the group, its service or its domain, and the settings that
+/// mention it.
 const FIND_LEFTOVERS: &str = "find /etc /var -xdev -path '*shop*' -prune -print; grep -rl shop /etc/baton /etc/nginx /etc/letsencrypt /etc/systemd; true";
 
 #[test]

@@ -1,4 +1,5 @@
-//! A path that a person has closed stays closed on each new server.
+//! An admin's config snippets (`--lines`) reach each new server, so that a path with a password is
+//! never open.
 
 use baton_tests::lab::laptop::LAPTOP;
 
@@ -11,7 +12,8 @@ echo 'location ^~ /private/ { auth_basic shop; auth_basic_user_file /etc/nginx/b
 echo 'client_max_body_size 1g; set $realm off; if ($uri ~ ^/admin/) { set $realm shop; }
 auth_basic $realm; auth_basic_user_file /etc/nginx/baton-domain/shop/passwords;' >domain/own.conf"#;
 
-/// Asks for the closed paths at each door, for ten minutes at most.
+/// Requests the protected paths without a password, from both balancers and from `web3`, for at
+/// most ten minutes.
 const ANONYMOUS_CLIENT: &str = r#"while sleep 0.1; do
   for front in lb1 lb2; do curl -skm 1 --connect-timeout 0.2 --connect-to ::$front: -w '%{stderr}'$front' %{http_code}\n' http{,s}://shop.example/{admin,private}/; done
   curl -sm 1 -w '%{stderr}web3 %{http_code}\n' web3:8000/private/

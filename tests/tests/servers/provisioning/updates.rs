@@ -4,7 +4,8 @@ use baton_tests::lab::LabImage;
 
 use crate::groups::{run_on_laptop, start_with_laptop};
 
-/// Makes the versions 1 and 2 of a package whose configuration file changes. Installs the first, and offers the second.
+/// Makes the versions 1 and 2 of a package whose configuration file changes. Installs the first,
+/// and offers the second.
 const PACKAGES: &str = r#"set -e
 mkdir -p /srv/repository /root/demo/DEBIAN /root/demo/etc && cd /root
 echo /etc/demo.conf >demo/DEBIAN/conffiles
@@ -18,7 +19,7 @@ cd /srv/repository && dpkg -i demo1.deb && echo edited >/etc/demo.conf
 rm -f /etc/apt/sources.list.d/*
 echo 'deb [trusted=yes] file:/srv/repository ./' >/etc/apt/sources.list"#;
 
-/// Holds dpkg's lock until baton has met it.
+/// Holds dpkg's lock until baton has run into it.
 const HOLD_LOCK: &str = r#"import fcntl, os, time
 lock = open("/var/lib/dpkg/lock-frontend", "w")
 fcntl.lockf(lock, fcntl.LOCK_EX)

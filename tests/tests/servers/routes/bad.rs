@@ -1,4 +1,4 @@
-//! Releases that must go back, or be reported.
+//! Bad releases, which baton must roll back or report.
 
 use super::Shop;
 use crate::shop::wait_until;
@@ -102,7 +102,7 @@ fn one_server_rolls_back_for_comparison_to_tell_a_bad_release_from_an_outage() {
     let change = "if (method == 'POST' && exists('/etc/down')) return answer(500)";
     shop.set_traffic("4 GET /, 1 POST /pay");
     shop.wait_for_responses("POST .* 200", 15);
-    // v1 does not need what is down, and v3 does.
+    // v1 does not depend on the part that is down, and v3 does.
     for (version, is_down, code) in [("v2", true, 3), ("v3", false, 0), ("v4", true, 0)] {
         on_both("rm -f /etc/down");
         let output = std::thread::scope(|threads| {

@@ -1,10 +1,12 @@
-//! Good releases, each of which changes what requests look like.
+//! Good releases that change the pattern of requests or responses. The error guard must let each of
+//! them pass.
 
 use super::Shop;
 
 const BASE_TRAFFIC: &str = "2 GET /, 2 GET /item/N, 1 POST /cart";
 
-/// Deploys releases in turn: each with its name, its further requests, its lines of code, and its lines of `baton.toml`.
+/// Deploys releases one after the other, and asserts that each succeeds. A tuple has the version,
+/// extra traffic, code to insert, and extra lines for `baton.toml`.
 fn assert_all_deploy(shop: &Shop, releases: &[(&str, &str, &str, &str)]) {
     for (version, more, change, toml) in releases {
         shop.set_traffic(&format!("{BASE_TRAFFIC}{more}"));

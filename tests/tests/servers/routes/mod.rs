@@ -1,4 +1,5 @@
-//! Releases that break one thing, and good ones that look bad: two servers behind baton's site, with default settings.
+//! The error guard's checks for single routes: releases that break one route, and good releases
+//! that look bad. Two servers run behind baton's nginx site, with default settings.
 
 mod bad;
 mod good;
@@ -14,7 +15,7 @@ run.command = ["node", "shop.js", "${port}"]
 ready.http = "http://127.0.0.1:${port}/up"
 "#;
 
-/// Service whose release has further lines at `CHANGE`.
+/// Service template. Each release inserts its own code at `CHANGE`.
 const SHOP: &str = r#"
 const exists = require("fs").existsSync;
 require("http").createServer((request, response) => {
@@ -28,7 +29,8 @@ require("http").createServer((request, response) => {
 }).listen(process.argv[2]);
 "#;
 
-/// New visitors for ten minutes: 7 a second, who follow redirects, and wait for 30 s. The file `mix` has the weight of each request.
+/// Simulates 7 new visitors per second for ten minutes. They follow redirects, and time out after
+/// 30 s. The file `mix` has the weight of each request.
 const USERS: &str = r#"
 const fs = require("fs"), pick = (count) => Math.floor(Math.random() * count);
 const ask = (method, path, agent, cookie, hops) => new Promise((end) => {
@@ -85,7 +87,8 @@ impl Shop {
         self.run_on_laptop(&format!("baton deploy --version {version} --timeout 5m"), code)
     }
 
-    /// Lets users come with a mix such as `9 GET /item/N, 1 POST /pay bot`. `N` stands for a number, and `W` for a word.
+    /// Starts or changes the traffic, with a mix such as `9 GET /item/N, 1 POST /pay bot`. `N`
+    /// stands for a random number, and `W` for a random word.
     fn set_traffic(&self, mix: &str) {
         self.0[LAPTOP].output(&format!(
             "printf '{mix}' >/root/next && mv /root/next /root/mix && touch /root/answers"
@@ -94,7 +97,7 @@ impl Shop {
             .output("systemctl is-active users || systemd-run --unit users node /root/users.js");
     }
 
-    /// Returns the number of the answers that match a pattern, such as `POST .* 200`.
+    /// Returns the number of responses that match a pattern, such as `POST .* 200`.
     fn count_responses(&self, pattern: &str) -> u32 {
         self.0[LAPTOP]
             .output(&format!("grep -E '{pattern}' /root/answers | wc -l"))

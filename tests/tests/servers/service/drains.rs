@@ -1,4 +1,5 @@
-//! End of a drain: connections that stay open, connections that keep arriving, and requests that must not be cut.
+//! When a drain ends: connections that stay open, connections that keep arriving, and requests that
+//! must not be cut.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -24,7 +25,7 @@ impl SlowUpload {
         Self(stream)
     }
 
-    /// Sends the rest, and returns the answer.
+    /// Sends the rest of the body, and returns the response.
     fn finish(mut self) -> String {
         let mut response = String::new();
         self.0.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
@@ -33,7 +34,8 @@ impl SlowUpload {
     }
 }
 
-/// Restarts the group, and finishes the uploads only when a service that was not waited for would have been killed.
+/// Restarts the group, and asserts that the drain waits for the uploads. They finish so late that
+/// the service would otherwise have been killed.
 fn assert_restart_waits_for(lab: &Lab, uploads: Vec<SlowUpload>) {
     baton(lab, "restart -g web --no-wait", 0);
     wait("a drain", || (json(&lab["web1"], "permits")?[0]["begun"] == true).then_some(()));
@@ -130,7 +132,7 @@ fn drain_waits_for_requests_from_before_an_haproxy_reload() {
         balancer.wait_for(&format!("{} | grep -x 1", sessions(&server.name)));
     }
     balancer.output("systemctl reload haproxy");
-    // The new process knows nothing of them.
+    // The new HAProxy process does not know these sessions.
     balancer.wait_for(&format!("{} | grep -x 0", sessions("web1")));
     assert_restart_waits_for(&lab, uploads);
     check_drain_with_upgrade_like_reason(&lab);

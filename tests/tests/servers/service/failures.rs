@@ -1,4 +1,4 @@
-//! Releases that fail: the rollout goes back, and quotes the service.
+//! Releases that fail: baton rolls back, and quotes the service's output.
 
 use baton_tests::lab::Lab;
 
@@ -35,7 +35,7 @@ fn crashing_or_unready_release_rolls_back_and_shows_its_last_log_lines() {
     }
 }
 
-/// The journal stands still until the service has crashed, as it may on a busy machine.
+/// journald is paused until the service has crashed, as can happen on a busy machine.
 #[test]
 fn last_log_lines_are_shown_even_if_the_journal_lags() {
     let Some(lab) = start(&["web1"], "") else { return };

@@ -1,4 +1,4 @@
-//! Staging and production on the same servers, by the guide's page.
+//! Staging and production on the same servers, following the guide.
 
 use baton_tests::guide::{GuideStep, exact_steps};
 use baton_tests::lab::{Lab, LabServer};
@@ -9,12 +9,12 @@ const GUIDE: &str = include_str!("../../../steps/staging.txt");
 
 const WORKER: &str = "[[worker]]\nname = 'mail'\ncommand = ['sleep', '9999']\n";
 
-/// Returns what the staging service of a server answers; nothing if it is down.
+/// Returns the response of the staging service on a server, which is empty if the service is down.
 fn staging_version(server: &LabServer) -> String {
     server.shell("curl --silent --fail --max-time 30 127.0.0.1:8001/ready").stdout
 }
 
-/// Returns two servers in both groups, with the release v42 in both.
+/// Starts two servers that are in both groups, deploys v42 to staging, and promotes it.
 fn start_and_promote() -> Option<Lab> {
     let lab = start(&["web1", "web2", "lb1"], "")?;
     let [config, jobs_off, to_staging, promote] = exact_steps(GUIDE, "Deploy and promote");
@@ -43,7 +43,8 @@ fn follow_all(steps: &[GuideStep<'_>], lab: &Lab) {
 fn broken_staging_group_blocks_no_production_rollout_and_can_be_removed() {
     let Some(lab) = start_and_promote() else { return };
 
-    // One server keeps the permit of a release that has failed, and on the other one a person has stopped the service.
+    // One server keeps the permit of a failed release. On the other, an admin has stopped the
+    // service.
     baton(&lab, "group set staging --on-failure pause", 0);
     lab["web1"]
         .put_file("/root/bad/baton.toml", RELEASE.replace("/usr/local/bin/testd", "/bin/false"));

@@ -1,4 +1,4 @@
-//! Commands of the administrator at the steps of a restart.
+//! Hooks: commands that the admin configures to run at each step of a restart.
 
 use baton_tests::mesh::wait;
 

@@ -10,7 +10,7 @@ use super::{SCRATCH_DIR, assert_version, baton, deploy, json, start, web_servers
 
 const GUIDE: &str = include_str!("../../../steps/jobs.txt");
 
-/// Returns the table of a job that runs a shell script each minute.
+/// Returns the TOML table of a job that runs a shell script every minute.
 fn job(name: &str, script: &str) -> String {
     format!(
         "[[job]]\nname = '{name}'\nschedule = '* * * * *'\ncommand = ['sh', '-c', '{script}']\n"
@@ -27,7 +27,8 @@ fn written_lines(lab: &Lab, file: &str) -> Vec<String> {
     lines
 }
 
-/// Waits for the next run of a job that is in this state, as `server` knows it. That may take a minute and the time of an election.
+/// Waits until `server` shows a run of the job that is in `state` and was due later than `after`.
+/// That may take a minute plus an election.
 #[track_caller]
 fn wait_for_run(lab: &Lab, server: &str, name: &str, (state, after): (&str, u64)) -> Value {
     let started = Instant::now();
@@ -110,7 +111,7 @@ fn job_keeps_its_release_and_schedule_through_a_rollout_a_kill_and_a_power_cut()
     let (first, holder) = (due_time(&long), long["server"].as_str().unwrap());
     lab[holder].wait_for(&format!("test -e {SCRATCH_DIR}/long"));
 
-    // The run takes no place of the cap, which is 1.
+    // The running job does not count against the cap, which is 1.
     deploy(&lab, "v2", &jobs, 0);
     assert_version(&lab, "v2");
     lab[holder].output("systemctl kill --kill-who=main --signal=KILL baton");

@@ -1,4 +1,5 @@
-//! The life of a service under systemd: its failures, its drain, its restart, and the hooks and tasks around it. The service is `testd`.
+//! The life cycle of a service under systemd: failures, drains, restarts, hooks and tasks. The
+//! service is the test binary `testd`.
 
 mod drains;
 mod failures;
@@ -64,7 +65,8 @@ fn start_prober(lab: &Lab) -> PortProber {
     PortProber::start_at(&web_servers(lab).map(address).collect::<Vec<_>>())
 }
 
-/// Writes a good release to `/root/build` on `web1`. `more` is added to its `baton.toml`, which ends with `[ready]`.
+/// Writes a good release to `/root/build` on `web1`. `more` is added to its `baton.toml`, which
+/// ends with `[ready]`.
 fn build(lab: &Lab, version: &str, more: &str) {
     lab["web1"].put_file("/root/build/baton.toml", format!("{RELEASE}{more}"));
     lab["web1"].put_file("/root/build/VERSION", version);
@@ -89,7 +91,7 @@ fn json(server: &LabServer, args: &str) -> Option<Value> {
     serde_json::from_str(&server.shell(&format!("baton {args} -o json")).stdout).ok()
 }
 
-/// Returns what a server's service answers.
+/// Fetches `path` from the service on `server`.
 #[track_caller]
 fn page(server: &LabServer, path: &str) -> String {
     server.output(&format!("curl --silent --fail --max-time 30 127.0.0.1:{PORT}{path}"))

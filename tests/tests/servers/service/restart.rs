@@ -1,4 +1,4 @@
-//! Changes of a configuration, and the restart that applies them.
+//! Configuration changes, and the restart that applies them.
 
 use baton_tests::lab::{Lab, LabServer};
 use baton_tests::mesh::wait;

@@ -1,4 +1,5 @@
-//! Tasks of releases, such as migrations: each runs once, on one server, before or after the rollout.
+//! Tasks of releases, such as migrations: each runs once, on one server, before or after the
+//! rollout.
 
 use baton_tests::guide::exact_steps;
 use baton_tests::lab::Lab;
@@ -7,12 +8,13 @@ use super::{SCRATCH_DIR, address, assert_version, baton, deploy, start, web_serv
 
 const GUIDE: &str = include_str!("../../../steps/tasks.txt");
 
-/// Returns the table of a task that runs a shell script.
+/// Returns the TOML table of a task that runs a shell script.
 fn task(name: &str, when: &str, script: &str) -> String {
     format!("[[task]]\nname = '{name}'\nwhen = '{when}'\ncommand = ['sh', '-c', '{script}']\n")
 }
 
-/// Returns a script that adds a line to the ledger of its server. The servers of a lab share one clock.
+/// Returns a script that adds a line to the ledger of its server. The servers of a lab share one
+/// clock.
 fn append_script(line: &str) -> String {
     format!("echo $(date +%s%N) {line} >>{SCRATCH_DIR}/ledger")
 }

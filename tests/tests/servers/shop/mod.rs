@@ -1,4 +1,5 @@
-//! Shop that runs in gunicorn behind HAProxy, with baton's default settings unless a test says otherwise.
+//! Test fixture: a shop that runs in gunicorn behind HAProxy, with baton's default settings unless
+//! a test says otherwise.
 
 pub mod visits;
 
@@ -10,6 +11,7 @@ use baton_tests::lab::{Lab, LabServer};
 
 pub const SCALING_GUIDE: &str = include_str!("../../../steps/scaling.txt");
 
+/// The names of the web servers, followed by the balancer.
 pub const EIGHT_SERVERS: [&str; 9] =
     ["web1", "web2", "web3", "web4", "web5", "web6", "web7", "web8", "lb1"];
 pub const FOUR_SERVERS: [&str; 5] = ["web1", "web2", "web3", "web4", "lb1"];
@@ -23,7 +25,8 @@ command = ["gunicorn", "--threads", "8", "--bind", "0.0.0.0:${port}", "shop:app"
 http = "http://127.0.0.1:${port}/ready"
 "#;
 
-/// Service whose `/ready` and `/cart` need Redis, and whose other pages do not. Its release sets the variables.
+/// Service whose `/ready` and `/cart` need Redis, and whose other pages do not. Its release sets
+/// the variables.
 const SHOP: &str = r#"
 import os, random, socket, threading, time
 FAILS, FAILS_LATE, CRASHES_AFTER, HANGS, NEEDS_DATABASE = 0, False, None, False, True
@@ -56,7 +59,8 @@ def app(request, answer):
 pub struct Shop(pub Lab);
 
 impl Shop {
-    /// Deploys `v1` with these settings. `config` begins the `node.toml` of each server.
+    /// Deploys `v1`, whose `settings.py` contains `settings`, and starts the balancer. `config`
+    /// returns the first lines of each server's `node.toml`.
     pub fn with_settings(
         names: &[&str],
         settings: &str,
@@ -109,7 +113,8 @@ impl Shop {
         self.0["lb1"].output("systemctl stop database");
     }
 
-    /// Sends 50 requests a second to a page that needs no database, and that no visit asks for.
+    /// Sends 50 requests per second to a page that needs no database, and that baton's visit does
+    /// not request.
     pub fn start_load(&self) -> LoadClient {
         LoadClient::browse_at((self.0["lb1"].address, 80).into(), "/page", 50)
     }
@@ -137,7 +142,8 @@ impl Shop {
         put("settings.py", &format!("VERSION = '{version}'\n{settings}\n"));
     }
 
-    /// Boots new machines with the package, and runs the user data of the page on each, as cloud-init does.
+    /// Boots new machines with the package, and runs the guide's user data script on each, as
+    /// cloud-init does.
     pub fn grow(&mut self, names: &[&str], token: &str) {
         let script = SCALING_GUIDE.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
         self.0.add(names.iter().copied()).unwrap();
@@ -148,14 +154,14 @@ impl Shop {
         }
     }
 
-    /// Starts a command in the background, under a name.
+    /// Starts a `baton` command in the background. `name` identifies it for `wait_for_command`.
     pub fn start_in_background(&self, name: &str, args: &str) {
         let line = format!("baton {args} --timeout 5m >{name}.log 2>&1; echo $? >{name}.code");
         self.0["web1"].put_file(&format!("/root/{name}.sh"), line);
         self.0["web1"].output(&format!("systemd-run --working-directory /root sh {name}.sh"));
     }
 
-    /// Waits until that command has succeeded, and returns its output.
+    /// Waits until the background command `name` has succeeded, and returns its output.
     #[track_caller]
     pub fn wait_for_command(&self, name: &str) -> String {
         let read = |kind| self.0["web1"].shell(&format!("cat {name}.{kind}")).stdout;
@@ -165,7 +171,6 @@ impl Shop {
         read("log")
     }
 
-    /// Waits until `baton status` has these words.
     #[track_caller]
     pub fn wait_for_status(&self, server: &str, expected: &str) {
         wait_until(120, expected, || {
@@ -203,7 +208,8 @@ impl Shop {
     }
 }
 
-/// Waits for a condition that takes longer than the usual wait allows.
+/// Polls a condition, and panics after `seconds`. For conditions that take longer than the default
+/// timeout of `wait`.
 #[track_caller]
 pub fn wait_until(seconds: u64, what: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + Duration::from_secs(seconds);

@@ -1,4 +1,4 @@
-//! Users who note which server and which version have answered them.
+//! Samples which server and which version respond to requests through the balancer.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::Shop;
 
 impl Shop {
-    /// Starts to note who answers the page `/`.
+    /// Starts sampling the page `/` in the background.
     pub fn start_sampler(&self) -> ResponseSampler {
         let (frontend, (end, ended)) = (SocketAddr::from((self.0["lb1"].address, 80)), channel());
         let visits = std::thread::spawn(move || {
@@ -21,7 +21,7 @@ impl Shop {
     }
 }
 
-/// Page that a user has got.
+/// The server and the version that responded to one request.
 #[derive(Debug)]
 pub struct ResponseSample {
     pub started: Instant,

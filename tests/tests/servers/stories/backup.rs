@@ -10,7 +10,7 @@ use super::{RELEASE, json, put_shop};
 
 const BACKUP: &str = include_str!("../../../steps/backup.txt");
 
-/// Returns servers on which nothing but the package of `web1` and the configuration is installed.
+/// Starts servers that have only their configuration. Only `web1` has the package.
 fn start_servers() -> Option<Lab> {
     let (package, lab) = (debian_package(), Lab::start_three()?);
     lab.allow_ssh("web1");
@@ -21,7 +21,7 @@ fn start_servers() -> Option<Lab> {
     Some(lab)
 }
 
-/// Forms a mesh that has had these versions, and exports it.
+/// Forms a mesh, deploys these versions, and exports the mesh.
 fn start_and_export(versions: &[&str]) -> Option<Lab> {
     let lab = start_servers()?;
     let web = &lab["web1"];

@@ -1,4 +1,5 @@
-//! Evening on which everything goes wrong, while Prometheus and a chat watch. Each alert must fire when its cause is there.
+//! An evening on which everything goes wrong, monitored by Prometheus and a chat. Each alert must
+//! fire when its cause occurs.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -18,7 +19,8 @@ const LOST_SERVERS: &str = include_str!("../../../steps/lost-servers.txt");
 const ALERTS: &str = include_str!("../../../../integrations/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../../integrations/grafana/dashboard.json");
 
-/// Service that is always ready. In a version that ends with `bad`, it fails its users, and passes each visit of baton.
+/// Service that is always ready. A version that ends with `bad` fails real requests, but passes
+/// baton's visit.
 const SHOP: &str = "const version = require('fs').readFileSync('VERSION', 'utf8');
 require('http').createServer(({ url, headers }, response) => {
   response.statusCode = version.endsWith('bad') && url != '/ready' && headers['user-agent'] != 'baton-visit' ? 500 : 200;
@@ -140,7 +142,8 @@ impl MonitoredMesh {
         assert!(history.contains("went back to v1 afterwards"), "{history}");
     }
 
-    /// The administrator's connection is lost while the rollout waits for the disk, and HAProxy restarts.
+    /// The administrator's connection is lost while the rollout waits for the disk, and HAProxy
+    /// restarts.
     fn check_full_disk(&self) {
         let resize = |size: &str| {
             self.lab["web2"].output(&format!("mount -o remount,size={size} /var/lib/baton"))
@@ -311,7 +314,8 @@ fn guide_recovers_from_losing_servers_one_after_the_other() {
     lab["web1"]
         .output(&format!("baton group set web --min-healthy 1s && {}", deploy_command("v1")));
 
-    // The unit of the service outlives the data directory. It still runs at first, and later fails at each start.
+    // The unit of the service outlives the data directory. It still runs at first, and later fails
+    // at each start.
     for unit in ["true", "systemctl restart --no-block baton-web"] {
         lab["web2"].output(&format!("systemctl stop baton && rm -r /var/lib/baton && {unit}"));
         let [replace, join] = exact_steps(LOST_SERVERS, "One server");

@@ -1,4 +1,5 @@
-//! Servers with the data of each released commit go on with the present package: out of their paused rollout, and to a new release.
+//! Compatibility with the stored data of each released version. Servers start the current package
+//! on a frozen copy of that data, leave its paused rollout, and deploy a new release.
 
 use baton_tests::guide::command;
 use baton_tests::lab::Lab;
@@ -22,7 +23,8 @@ fn restore(commit: &str) -> Option<Lab> {
     Some(lab)
 }
 
-/// Compares what the commands show with what those of the released program showed, and goes on from there.
+/// Compares the output of commands with that of the released binary, then rolls back and deploys a
+/// new release.
 fn check_restored_mesh(lab: &Lab, frozen: &ReleasedData) {
     let web = &lab["web1"];
     web.wait_for("baton status | grep -q 'any 1 may fail'");
@@ -39,7 +41,7 @@ fn check_restored_mesh(lab: &Lab, frozen: &ReleasedData) {
     assert_superset(&frozen.command_output("releases"), &json(web, "releases"), &["held_by"]);
     assert_superset(&frozen.command_output("nodes"), &json(web, "nodes"), &["addresses"]);
     assert_superset(&frozen.command_output("permits"), &json(web, "permits"), &["failure"]);
-    // A service behind a balancer learns of it at its next start, as the steps of the upgrade say.
+    // A service learns its balancer's address only at its next start, as the upgrade steps say.
     let mut groups = json(web, "group list");
     for group in
         groups.as_array_mut().unwrap().iter_mut().filter(|it| it["watchers"][0].is_string())
@@ -178,7 +180,7 @@ fn format_v1_data_still_works_after_migration() {
     }
     check_restored_mesh(&lab, &ReleasedData::unpack(FORMAT_1_COMMIT));
 
-    // Scripts of that time give the token as an argument.
+    // Scripts that were written for format 1 pass the token as an argument.
     lab.add(["web3", "web4"]).unwrap();
     let token = lab["web1"].output("baton token --uses 2");
     ["web3", "web4"].iter().for_each(|name| lab[name].install_package(&debian_package()));

@@ -1,4 +1,4 @@
-//! A team that grows from two servers, and works on the servers themselves.
+//! A team grows from two servers, and runs its commands on the servers, not on a laptop.
 
 use baton_tests::client::LoadClient;
 use baton_tests::guide::{GuideStep, all_steps};
@@ -33,7 +33,7 @@ web1$ baton rollout show -g web --wait
 
 const UNIT: &str = "[Service]\nWorkingDirectory=/srv/shop\nExecStart=node shop.js 8000\n[Install]\nWantedBy=multi-user.target\n";
 
-/// Without retries, HAProxy hides no restart that was not drained.
+/// Retries are off, so that HAProxy cannot hide a restart that was not drained.
 const HAPROXY: &str = "frontend public\n bind :80\n default_backend shop\nbackend shop\n balance roundrobin\n retries 0\n \
                        server web1 web1:8000 check\n server web2 web2:8000 check\n";
 

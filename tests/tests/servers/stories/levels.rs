@@ -1,4 +1,5 @@
-//! Five servers go from the last released package to the present one, back, and on to the new level, while users are served.
+//! Under load, five servers upgrade from the last released package to the current one, downgrade,
+//! and then raise the level.
 
 use baton_tests::client::LoadClient;
 use baton_tests::guide::command;
@@ -12,7 +13,8 @@ use super::{RELEASE, UPGRADES, json, put_shop};
 
 const SERVERS: [&str; 5] = ["web1", "web2", "web3", "web4", "lb1"];
 
-/// A request that meets a power cut goes to another server. Two of four are off at once, so it may need several tries.
+/// Makes HAProxy retry a request on another server after a power cut. Two of four servers are off
+/// at once, so it may need several tries.
 const ENABLE_RETRIES: &str = r"sed -i 's/^defaults.*/&\n retries 10\n retry-on all-retryable-errors\n option redispatch 1/; s/timeout connect.*/timeout connect 300ms/; s/timeout server.*/timeout server 1s/' /etc/haproxy/haproxy.cfg";
 
 /// Forms a mesh with the released package. `prepare` runs on the balancer before HAProxy starts.
@@ -48,7 +50,7 @@ fn assert_served(lab: &Lab, version: &str) {
         .for_each(|server| assert_eq!(server.output("curl -sf 127.0.0.1:8000"), version));
 }
 
-/// Returns the servers that have the present program.
+/// Returns the servers that run the current binary.
 fn upgraded_servers(lab: &Lab) -> Vec<&str> {
     let is_upgraded = |it: &&LabServer| it.output("baton level highest") == "7";
     lab.servers().iter().filter(is_upgraded).map(|it| it.name.as_str()).collect()
@@ -71,7 +73,8 @@ fn upgrade_and_downgrade_two_servers(lab: &Lab) {
     }
 }
 
-/// Asserts that all servers are at the new level, and have the audit log that began with `audit`, and all rollouts.
+/// Asserts that all servers are at the new level, and have the audit log that began with `audit`,
+/// and all rollouts.
 fn assert_history(lab: &Lab, audit: &Value) {
     let (then, now) = (audit.as_array().unwrap(), json(&lab["web1"], "audit"));
     assert_superset(audit, &now.as_array().unwrap()[..then.len()].into(), &[]);
@@ -117,7 +120,7 @@ fn upgrade_downgrade_and_level_raise_fail_no_request_on_five_servers() {
     assert!(rejection.contains("too old"), "{rejection}");
     follower.output("apt-get install --yes --reinstall --allow-downgrades ./old.deb");
     follower.wait_for("journalctl -u baton | grep -q 'format version 7'");
-    // With a disk from before the rise, the old daemon starts.
+    // With a state file from before the level was raised, the old daemon starts.
     follower.output("systemctl stop baton && mv /var/lib/baton/state.redb risen && cp -a state.redb /var/lib/baton && systemctl start baton");
     web.wait_for(&format!("baton status | grep -q 'the upgrade is needed on {}'", follower.name));
     follower.output("systemctl stop baton && mv risen /var/lib/baton/state.redb && apt-get install --yes --reinstall ./new.deb && systemctl start baton");
@@ -148,7 +151,8 @@ fn power_cuts_during_upgrade_and_level_raise_fail_no_request() {
     assert_eq!(upgraded_servers(&lab), SERVERS);
     deploy(&lab, "v3");
 
-    // The leader goes, unless it is the balancer, and one more server: with that, the mesh may have lost its quorum.
+    // Cuts the power of two servers, including the leader unless it is the balancer. The mesh may
+    // lose its quorum.
     let leader = json(web, "status")["leader"].as_str().unwrap().to_owned();
     let victims = if ["lb1", "web4"].contains(&leader.as_str()) {
         ["web4", "web3"]

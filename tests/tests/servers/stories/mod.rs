@@ -1,4 +1,4 @@
-//! Features in the combinations in which new users have met them, on booted servers with the Debian package.
+//! Long scenarios that combine features as new users do, on booted servers with the Debian package.
 
 use std::process::Command;
 
@@ -27,7 +27,8 @@ require('http').createServer((_, response) => response.end(version)).listen(proc
 
 const RELEASE: &str = "service = 'shop'\n[run]\ncommand = ['node', 'shop.js', '${port}']\n[ready]\nhttp = 'http://127.0.0.1:${port}/'\n";
 
-/// Forms a mesh of `web1`, `web2` and `lb1`, after `prepare` has run for each web server. `web3` is not in it yet.
+/// Forms a mesh of `web1`, `web2` and `lb1`, after `prepare` has run for each web server. `web3` is
+/// not in it yet.
 fn start(prepare: impl Fn(&LabServer)) -> Option<Lab> {
     let package = debian_package();
     let lab = Lab::start(["web1", "web2", "web3", "lb1"])?;
@@ -68,7 +69,7 @@ fn team_moves_from_its_own_scripts_to_baton_grows_and_uninstalls_it() {
         return;
     };
     let (web, balancer) = (&lab["web1"], &lab["lb1"]);
-    // Without retries, HAProxy hides no restart that was not drained.
+    // Retries are off, so that HAProxy cannot hide a restart that was not drained.
     add_to_haproxy(
         &lab,
         &format!(
@@ -154,7 +155,7 @@ fn two_groups_follow_one_branch_one_after_the_other_behind_one_balancer() {
     for group in ["web", "api"] {
         web.wait_for(&format!("baton rollout list -g {group} | grep -w done"));
     }
-    // The guide's command looks only once a minute.
+    // The guide's command polls only once a minute.
     web.output(&format!("{follow} -g web"));
 
     balancer.output("systemctl enable --now haproxy");

@@ -1,4 +1,5 @@
-//! The README's setup, made by the last released package, goes to the present one and back while it has users.
+//! The README's setup, created by the last released package, is upgraded to the current package and
+//! downgraded under load.
 
 use baton_tests::client::LoadClient;
 use baton_tests::lab::laptop::LAPTOP;

@@ -12,24 +12,26 @@ use serde_json::Value;
 
 use super::{UPGRADES, put_shop};
 
-/// Change that makes a package look like an earlier version, with another program.
+/// Shell command that makes a package look like an earlier version, with a different binary.
 const MAKE_OLDER: &str =
     "echo >>files/usr/bin/baton && sed -i 's/^Version: .*/Version: 0.0.9-1/' files/DEBIAN/control";
 
-/// Makes `NAME.deb` of the package under test, after a change to its files in `files`.
+/// Builds `{name}.deb` from the package under test. The shell command `change` first edits its
+/// unpacked contents in `files`.
 fn repack(server: &LabServer, name: &str, change: &str) {
     server.output(&format!(
         "rm -rf files && dpkg-deb -R baton_0.7.0-1_amd64.deb files && {change} && dpkg-deb -Znone --build files {name}.deb"
     ));
 }
 
-/// Returns the checksum of the program that the daemon of each server runs.
+/// Returns the checksum of the binary that each server's daemon runs.
 fn daemon_checksums(lab: &Lab) -> Vec<String> {
     let running = "cksum </proc/$(systemctl show --value -p MainPID baton)/exe";
     lab.servers().iter().map(|server| server.output(running)).collect()
 }
 
-/// Returns the most voters whose daemons were down at the same time, as seen from outside until `is_over`.
+/// Polls the voters from outside until `is_over` is set, and returns the largest number of daemons
+/// that were down at once.
 fn max_voters_down(voters: &[&LabServer], is_over: &AtomicBool) -> usize {
     let is_down = |server: &&&LabServer| TcpStream::connect((server.address, 7401)).is_err();
     let (mut most, until) = (0, Instant::now() + Duration::from_secs(900));
@@ -116,7 +118,7 @@ fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first(
     web.put_file("/root/build/baton.toml", super::RELEASE);
     web.output("baton deploy ./build -g web --version v1");
     lab.start_balancer();
-    // An earlier version may lack the command, so the new program gives it.
+    // An earlier version may not have `baton upgrade`, so the new binary runs the command.
     web.output(
         "dpkg-deb -x baton_0.7.0-1_amd64.deb new && ln -s /root/new/usr/bin/baton /usr/local/bin",
     );

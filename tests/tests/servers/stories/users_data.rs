@@ -1,4 +1,5 @@
-//! Uploads and databases from the last released package go through an upgrade, the ways back, and the end of baton.
+//! Uploads and databases that were created with the last released package survive an upgrade,
+//! rollbacks, a downgrade, and `baton unadopt`.
 
 use crate::containers::volumes;
 use baton_tests::lab::{Lab, LabImage, LabServer};
@@ -58,7 +59,7 @@ impl Shop<'_> {
         self.server.wait_for("baton status | grep '^All is well'");
     }
 
-    /// Asserts that both have all their data, and can write.
+    /// Requests the page in both groups, and asserts that each has all its data and can write.
     #[track_caller]
     fn assert_data_is_intact(&mut self, version: &str) {
         self.visits += 1;
@@ -146,7 +147,7 @@ fn container_data_from_0_5_0_outlives_an_update() {
         server.wait_for("baton status | grep '^All is well'");
         server.output("baton level raise");
         assert_eq!(server.output("baton run -- /busybox cat /www/data/file"), "kept");
-        // A group that has worked so far gets no new refusal.
+        // A group that already worked before the upgrade gets a warning, not a rejection.
         let output = shop.deploy("v2");
         assert!(
             output.contains("warning: on web") && output.contains("/www/shop.db outside"),

@@ -1,4 +1,4 @@
-//! Nothing but a person's own commands reaches the database during the maintenance of a group.
+//! While a group is in maintenance, only the admin's own commands reach the database.
 
 use baton_tests::lab::laptop::LAPTOP;
 

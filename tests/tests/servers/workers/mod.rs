@@ -1,4 +1,5 @@
-//! Workers that run once in their group, and the maintenance of a whole group. A database on the laptop records who reaches it.
+//! Workers that run once in their group, and the maintenance of a whole group. A database on the
+//! laptop records who reaches it.
 
 mod maintenance;
 mod once;
@@ -26,7 +27,8 @@ name = "migrate"
 command = ["node", "shop.js", "migrate"]
 "#;
 
-/// Each process writes its role, its server, its version and an id of its own. A worker goes on for a second after its signal.
+/// Each process writes its role, its server, its version and an id of its own. A worker goes on for
+/// a second after its signal.
 const SHOP: &str = r#"
 const http = require("http"), role = process.argv[2], id = Math.random();
 const write = (what, then = () => {}) => http.get(`http://laptop:5432/${what}/${require("os").hostname()}/${process.env.BATON_VERSION}/${id}`,
@@ -57,7 +59,8 @@ fn start(options: &str) -> Option<Lab> {
     Some(lab)
 }
 
-/// Waits for a new entry of the worker with `once` that fits a pattern, and returns its server.
+/// Waits for a new record from the `once` worker that matches `pattern`, and returns the server
+/// that wrote it.
 #[track_caller]
 fn wait_for_beat(lab: &Lab, pattern: &str) -> String {
     let known = lab[LAPTOP].output("wc -l </tmp/record");

@@ -1,4 +1,4 @@
-//! A worker with `once` never runs twice.
+//! A worker with `once` never runs on two servers at the same time.
 
 use baton_tests::lab::laptop::LAPTOP;
 
@@ -17,7 +17,7 @@ fn once_worker_never_overlaps_through_update_rollback_reboots_and_partition() {
     let holder = wait_for_beat(&lab, "web./v1");
     let other = if holder == "web2" { "web3" } else { "web2" };
 
-    // The server still reaches the database, and after its reboot it has no quorum either.
+    // The partitioned server still reaches the database, and has no quorum after its reboot either.
     let cut = ["web1", other]
         .map(|server| (&lab[server], format!("blackhole {}", lab[holder.as_str()].address)));
     cut.iter().for_each(|(server, route)| _ = server.output(&format!("ip route add {route}")));
@@ -30,7 +30,7 @@ fn once_worker_never_overlaps_through_update_rollback_reboots_and_partition() {
     cut.iter().for_each(|(server, route)| _ = server.output(&format!("ip route del {route}")));
     lab["web1"].wait_for("baton status | grep '^All is well'");
 
-    // A process that wrote beside another one would appear twice.
+    // A process that overlapped with another would appear twice.
     let writers = "grep ^/beat/ /tmp/record | uniq";
     println!("{}", lab[LAPTOP].output(&format!("{writers} -c")));
     assert_eq!(lab[LAPTOP].output(&format!("{writers} | sort | uniq -d")), "");

@@ -1,4 +1,4 @@
-//! Servers of an Ansible inventory, read from the output of `ansible-inventory --list`.
+//! Selects servers from an Ansible inventory, given as the output of `ansible-inventory --list`.
 
 mod source;
 mod variables;
@@ -31,7 +31,8 @@ pub struct Inventory {
 
 #[derive(Debug, Deserialize)]
 struct Meta {
-    /// Variables of each host, with those of its groups. Hosts without variables are missing.
+    /// Variables of each host, including those of its groups. Hosts without variables are not
+    /// listed.
     hostvars: BTreeMap<String, Map<String, Value>>,
 }
 
@@ -42,11 +43,12 @@ struct Group {
     hosts: Vec<String>,
     #[serde(deserialize_with = "names")]
     children: Vec<String>,
-    /// Variables of the group, which only `--export` leaves here.
+    /// The group's variables. They appear here only with `--export`.
     vars: Map<String, Value>,
 }
 
-/// Reads names, which an inventory plugin may have marked as no templates.
+/// Deserializes names, which an inventory plugin may have wrapped in `__ansible_unsafe` to mark
+/// them as literal.
 fn names<'de, D: serde::Deserializer<'de>>(list: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -62,8 +64,8 @@ fn names<'de, D: serde::Deserializer<'de>>(list: D) -> Result<Vec<String>, D::Er
 }
 
 impl Inventory {
-    /// Returns the servers to set up. `limit` has patterns, as for `--limit` of Ansible. The witnesses may be
-    /// hosts of the inventory or other servers.
+    /// Returns the servers to set up. `limit` has patterns, as for `--limit` of Ansible. The
+    /// witnesses may be hosts of the inventory or other servers.
     pub fn hosts(
         &self,
         limit: &[String],
@@ -74,7 +76,7 @@ impl Inventory {
         members.retain(|name| !known.contains(&Some(name)));
         let members = members.into_iter().map(|name| self.host(name));
         let witnesses = witnesses.iter().zip(&known).map(|(witness, known)| match known {
-            // A user before the name is not the one of the inventory.
+            // A witness written as `USER@HOST` logs in as that user, and not as the inventory says.
             Some(name) if !witness.contains('@') => {
                 Ok(SetupHost { role: MemberRole::Witness, ..self.host(name)? })
             }
@@ -93,7 +95,8 @@ impl Inventory {
     }
 
     fn host(&self, name: &str) -> Result<SetupHost, CommandError> {
-        // As in Ansible, a deeper group wins over its parents, a later name over an earlier one, and the host over all.
+        // As in Ansible, a nested group overrides its parents, a later name overrides an earlier
+        // one, and the host overrides all groups.
         let has_host = |group: &&String| {
             *group == ALL || self.members(group).is_ok_and(|it| it.contains(name))
         };
@@ -105,7 +108,7 @@ impl Inventory {
         HostVariables { host: name, values: Some(&layers.flat_map(Map::clone).collect()) }.to_host()
     }
 
-    /// Returns the length of the longest way from `all` down to a group.
+    /// Returns the length of the longest path from `all` down to a group.
     fn depth(&self, group: &str) -> usize {
         let parents = |level: &BTreeSet<&str>| {
             let above = self.groups.iter().filter(|(_, parent)| {
@@ -149,7 +152,8 @@ impl Inventory {
         }
     }
 
-    /// Returns the hosts of the groups and the hosts whose names fit a pattern, in which `*` and `?` stand for any characters.
+    /// Returns the hosts that match a pattern, by their own name or by a group's. The pattern may
+    /// have the wildcards `*` and `?`.
     fn matching(&self, pattern: &str) -> Result<BTreeSet<&str>, CommandError> {
         if !pattern.contains(['*', '?']) {
             return self.members(pattern);
@@ -162,7 +166,7 @@ impl Inventory {
         if hosts.is_empty() { Err(self.unknown_name_error(pattern)) } else { Ok(hosts) }
     }
 
-    /// Returns the hosts of a group and of the groups in it, or the host with this name.
+    /// Returns the hosts of a group and of its subgroups, or the host with this name.
     fn members(&self, name: &str) -> Result<BTreeSet<&str>, CommandError> {
         let all = self.all_hosts();
         if name == ALL {

@@ -1,5 +1,6 @@
-//! Source of an inventory. `ansible-inventory` reads all formats of Ansible, with `group_vars` and plugins, and knows which
-//! variable overrides which. Its output may come from another machine, because few servers have Ansible.
+//! Reads an inventory through `ansible-inventory`, which understands all of Ansible's formats,
+//! `group_vars`, plugins and variable precedence. Its output may also be piped in from another
+//! machine, because few servers have Ansible.
 
 use std::fmt::Display;
 use std::io;
@@ -12,14 +13,15 @@ use baton_files::text_file;
 use super::Inventory;
 use crate::ssh::{shell_quote, sudo_user};
 
-/// Variable that lets `ansible-inventory` fail if it cannot read a file. Otherwise it prints an empty inventory.
+/// Makes `ansible-inventory` fail if it cannot read a file. Otherwise it prints an empty inventory.
 const FAIL_IF_UNREADABLE: &str = "ANSIBLE_INVENTORY_ANY_UNPARSED_IS_FAILED";
 
-/// Largest inventory in bytes: some kilobytes of variables for each of thousands of hosts.
+/// Enough for a few kilobytes of variables on each of thousands of hosts.
 const INVENTORY_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 impl Inventory {
-    /// Reads an inventory, or the output of `ansible-inventory --list`. The path `-` stands for standard input.
+    /// Reads an inventory, or the output of `ansible-inventory --list`. The path `-` stands for
+    /// standard input.
     pub fn read(path: &Path) -> Result<Self, CommandError> {
         let failed =
             |reason: &dyn Display| CommandError::refused(format!("{}: {reason}", path.display()));
@@ -32,7 +34,7 @@ impl Inventory {
                 CommandError::refused(format!("{text}: {command}"))
             });
         }
-        // A directory has no text, and is left to Ansible.
+        // A directory is left to Ansible.
         let text = (!path.is_dir()).then(|| text_file::read(path, INVENTORY_BYTES_MAX)).transpose();
         parse(&text.map_err(|error| failed(&error))?.unwrap_or_default())
             .or_else(|_| run_ansible_inventory(path).map_err(|reason| failed(&reason)))
@@ -43,7 +45,6 @@ fn parse(text: &str) -> serde_json::Result<Inventory> {
     serde_json::from_str(&text_file::to_display_text(text.trim_start_matches('\u{feff}')))
 }
 
-/// Reads an inventory with `ansible-inventory`.
 fn run_ansible_inventory(path: &Path) -> Result<Inventory, String> {
     let mut command = Command::new("ansible-inventory");
     command.arg("--list").arg("-i").arg(path).env(FAIL_IF_UNREADABLE, "true");
@@ -68,8 +69,8 @@ fn run_ansible_inventory(path: &Path) -> Result<Inventory, String> {
     serde_json::from_slice(&output.stdout).map_err(unknown)
 }
 
-/// Returns the command that sends an inventory to this server from the machine that has Ansible. `ssh -A` also lets this
-/// server log in to the others with the keys of that machine.
+/// Returns the command that pipes an inventory to this server from the machine that has Ansible.
+/// `ssh -A` also lets this server log in to the others with that machine's keys.
 fn pipe_command(inventory: &str) -> String {
     let system = rustix::system::uname();
     let here = system.nodename().to_string_lossy();

@@ -1,4 +1,5 @@
-//! Variables of an inventory's host: the login, and those that the Ansible role of baton has.
+//! Reads a host's inventory variables: Ansible's login variables, and those of baton's Ansible
+//! role.
 
 use baton_api::exit::CommandError;
 use baton_mesh::trust::certificate::MemberRole;
@@ -8,17 +9,18 @@ use crate::ssh::login::Login;
 use crate::ssh::setup::config;
 use crate::ssh::setup::host::SetupHost;
 
-/// Parts of templates, which only Ansible can replace.
+/// Jinja delimiters. Only Ansible can expand a value that contains them.
 const TEMPLATE_MARKERS: [&str; 2] = ["{{", "{%"];
 
-/// Key of an encrypted text.
+/// JSON key of a value that Ansible Vault has encrypted.
 const VAULT_KEY: &str = "__ansible_vault";
 
-/// Key of a text that is no template. ansible-core 2.19 marks all texts of inventory plugins with it.
+/// JSON key of a string that is not a template. ansible-core 2.19 wraps all strings from inventory
+/// plugins in it.
 const LITERAL_KEY: &str = "__ansible_unsafe";
 
-/// Connections of Ansible to containers, jails and Windows, without the names of their collections. A host with any other one may
-/// well take ssh, too.
+/// Ansible's connection types for containers, jails and Windows, without their collection prefix. A
+/// host with any other type may also accept ssh.
 const NON_SSH_CONNECTIONS: [&str; 14] = [
     "buildah",
     "chroot",
@@ -36,7 +38,7 @@ const NON_SSH_CONNECTIONS: [&str; 14] = [
     "winrm",
 ];
 
-/// Variables of a host, with those of its groups.
+/// Variables of a host, including those of its groups.
 pub(super) struct HostVariables<'a> {
     pub host: &'a str,
     pub values: Option<&'a Map<String, Value>>,
@@ -56,7 +58,7 @@ impl HostVariables<'_> {
         let connection = self.text(&["ansible_connection"])?;
         match connection.as_deref().and_then(|it| it.rsplit('.').next()) {
             Some("local") => return Ok(Login { host, ..Login::from("localhost") }),
-            // baton would reach another machine of that name, or none.
+            // Over ssh, baton would reach a different machine with that name, or none.
             Some(other) if NON_SSH_CONNECTIONS.contains(&other) => {
                 return Err(CommandError::refused(format!(
                     "{host}: ansible_connection is {other}, and baton logs in with ssh. To leave this host out: --limit '!{host}'"
@@ -103,14 +105,15 @@ impl HostVariables<'_> {
         })
     }
 
-    /// Returns a value as text. In the INI format, numbers and switches are often texts.
+    /// Returns a value as a string. In the INI format, numbers and booleans are often strings.
     fn text(&self, names: &[&str]) -> Result<Option<String>, CommandError> {
         let text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         Ok(self.value(names)?.map(text).filter(|text| !text.is_empty()))
     }
 }
 
-/// Returns a value without Ansible's marks; `None` if it has a template or an encrypted text.
+/// Removes the `__ansible_unsafe` wrappers from a value. Returns `None` if it contains a template
+/// or an encrypted string.
 fn unwrap_literals(value: &Value) -> Option<Value> {
     match value {
         Value::String(text) if TEMPLATE_MARKERS.iter().any(|mark| text.contains(mark)) => None,
@@ -126,7 +129,7 @@ fn unwrap_literals(value: &Value) -> Option<Value> {
     }
 }
 
-/// Returns whether Ansible takes the text for a switch that is on.
+/// Returns whether Ansible reads the string as true.
 fn is_true(text: &str) -> bool {
     ["true", "yes", "on", "1"].contains(&text.to_lowercase().as_str())
 }

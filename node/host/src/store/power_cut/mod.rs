@@ -1,9 +1,10 @@
-//! Simulated power cuts for tests of the store. Its changes of the disk are recorded, and replayed up to every
-//! point. Changes that were not synced by then are lost, kept or torn.
+//! Simulates power cuts for the store's tests. All changes to the disk are recorded, and then
+//! replayed up to every possible point. Changes that were not synced by that point are lost, kept
+//! or torn.
 //!
-//! The model is harsher than file systems are: only what was synced by its own name is safe. Of a directory's
-//! unsynced entries, any number of the first ones survive. Of a file's unsynced bytes, length and mode, each
-//! survives or not.
+//! The model is harsher than real file systems: only what was explicitly synced is safe. A
+//! directory keeps an arbitrary prefix of its unsynced entry changes. Each unsynced change to a
+//! file's bytes, length or mode survives independently.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -16,7 +17,6 @@ use super::partial::lock_ignoring_poison;
 
 mod tests;
 
-/// Change of the disk, by path.
 #[derive(Clone, Debug)]
 pub(super) enum DiskChange {
     MakeDir(PathBuf, u32),
@@ -73,12 +73,10 @@ pub(super) fn recorded(root: &Path) -> Vec<DiskChange> {
     lock_ignoring_poison(&RECORDINGS).get(root).cloned().unwrap_or_default()
 }
 
-/// Loss of changes that were not synced.
+/// Which unsynced changes a power cut destroys.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LossModel {
-    /// No change is lost.
     Nothing,
-    /// All changes are lost.
     Everything,
     /// Written bytes become zeros. Names, lengths and modes are kept.
     Bytes,
@@ -103,7 +101,7 @@ impl LossModel {
         usize::try_from(*state >> 33).unwrap_or(0) % n
     }
 
-    /// Returns how many of a directory's `unsynced` changes survive, the first ones.
+    /// Returns how many of a directory's `unsynced` changes survive, counted from the oldest.
     fn surviving_entries(&mut self, unsynced: usize) -> usize {
         match self {
             Self::Nothing | Self::Bytes => unsynced,
@@ -125,7 +123,7 @@ impl LossModel {
     }
 }
 
-/// Change of one file, directory or link that is not synced.
+/// An unsynced change to one file, directory or symlink.
 #[derive(Clone, Debug)]
 enum UnsyncedChange {
     AddEntry(OsString, usize),
@@ -262,7 +260,7 @@ impl SimulatedDisk {
         }
     }
 
-    /// Creates in the directory `to` what is left after a power cut at this moment.
+    /// Writes into the directory `to` what a power cut at this moment would leave.
     pub(super) fn cut_power(&self, to: &Path, mut loss: LossModel) {
         self.materialize(0, to, &mut loss);
     }

@@ -1,3 +1,5 @@
+//! Cuts the power after every single write of the store, and checks what is left.
+
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -8,9 +10,9 @@ use super::*;
 use crate::store::tests::{listing, noise, pack, temp, transfer, write};
 use crate::store::{PackedRelease, Store, disk};
 
-/// Promise that must hold after a power cut.
+/// A guarantee that must hold after a power cut.
 struct Guarantee {
-    /// Numbers of changes done.
+    /// The guarantee applies if the number of changes before the cut is in this range.
     during: Range<usize>,
     state: GuaranteedState,
 }
@@ -24,7 +26,8 @@ fn group() -> GroupName {
     "web".parse().unwrap()
 }
 
-/// Creates a tree with one of everything. It is small, because the power is cut at each of its writes.
+/// Creates a tree with every kind of entry. It is small, because the power is cut at each of its
+/// writes.
 fn write_sample_tree(dir: &Path, seed: u64) {
     write(dir, "bin/web", &noise(200_000, seed), 0o755);
     write(dir, "bin/copy", &noise(200_000, seed), 0o640);
@@ -36,13 +39,14 @@ fn write_sample_tree(dir: &Path, seed: u64) {
     let _ = symlink("bin/web", dir.join("latest"));
 }
 
-/// Returns a temporary directory, in memory if possible. The test is as good there, and faster.
+/// Returns a temporary directory, in memory if possible. The test is equally valid there, and
+/// faster.
 fn fast_temp_dir() -> TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| temp())
 }
 
-/// Checks the store that a power cut has left: it lists only complete releases as staged, keeps what was
-/// promised, and can receive the rest.
+/// Checks the store that a power cut has left: it lists only complete releases as staged, meets the
+/// guarantees, and can receive the rest.
 fn check(left: &Path, from: &Store, releases: &[&PackedRelease], expected: &[&GuaranteedState]) {
     let store = Store::open(left).unwrap();
     for staged in store.list() {
@@ -141,7 +145,7 @@ fn power_cut_while_packing_never_stages_an_incomplete_release() {
     check_every_cut(&root, &from, &[&release], &guarantees);
 }
 
-/// The tests above rely on this: nothing reaches the disk that is not recorded.
+/// The tests above rely on every change to the disk being recorded.
 #[test]
 fn every_disk_change_of_a_transfer_is_recorded() {
     let (source, a, b) = (temp(), temp(), temp());

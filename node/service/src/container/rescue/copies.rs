@@ -1,4 +1,4 @@
-//! Copies of the databases of removed containers, and their bounds.
+//! Stores the rescued databases of removed containers, within limits on size and count.
 
 use std::cmp::Reverse;
 use std::fs::{self, File};
@@ -12,14 +12,15 @@ use crate::container::inspection::ContainerInfo;
 use crate::container::layer::relative;
 use baton_files::access::FileAccess;
 
-/// Directory of all copies. It lies outside the data directory, which people delete to let a server start anew.
+/// Outside the data directory, because admins delete that to reset a server.
 const RESCUE_DIR: &str = "/var/lib/baton-rescued";
 
-/// Size of the copy of one container.
+/// Size limit for the copy of one container.
 const COPY_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
-/// Number of the newest copies of a group that stay, and of those whose containers had lived longest. A service that crashes makes
-/// an empty database each second, which must not displace the one with the data of a year.
+/// Each group keeps this many of its newest copies, plus this many from its longest-lived
+/// containers. A crash-looping service creates an empty database every second, which must not evict
+/// a year's data.
 const COPIES_KEPT: usize = 5;
 
 /// Returns the directory with the copies of a group.
@@ -36,25 +37,25 @@ pub(super) enum SkipReason {
     DiskSpace,
 }
 
-/// Result of a copy.
 pub(super) struct CopyOutcome {
     /// Directory of the copy; `None` if it has no files.
     pub(super) directory: Option<PathBuf>,
-    /// Reason why it lacks a file.
+    /// Set if a file was left out.
     pub(super) skip_reason: Option<SkipReason>,
 }
 
-/// Copy in the making. It appears at once, with each file that is within the bounds.
+/// Copy in progress. It is published atomically, with every file that fits the limits.
 pub(super) struct PendingCopy {
     staging: PathBuf,
-    /// Name such as `20300102T030405Z_0123456789ab_86400s`: the time, the container, and how long that had lived.
+    /// For example `20300102T030405Z_0123456789ab_86400s`: the time, the container's id and its
+    /// age.
     name: String,
     bytes: u64,
     skip_reason: Option<SkipReason>,
 }
 
 impl PendingCopy {
-    /// Begins the copy of a container. Nothing is written unless a file is added.
+    /// Writes nothing until a file is added.
     pub(super) fn new(directory: &Path, name: &str, container: &ContainerInfo) -> Self {
         let staging = directory.join(format!(".{name}"));
         let _ = baton_files::remove::tree(&staging); // of a copy that was killed
@@ -71,7 +72,8 @@ impl PendingCopy {
         &self.staging
     }
 
-    /// Adds the file that the container has at `path`, unless it exceeds a bound. A large cache must not cost the others their copy.
+    /// Adds the container's file at `path`. A file that exceeds a limit is skipped, so that one
+    /// large cache does not prevent saving the others.
     pub(super) fn add(&mut self, path: &Path, size: u64, contents: impl Read) -> io::Result<()> {
         if self.bytes.saturating_add(size) > COPY_BYTES_MAX {
             self.skip_reason = Some(SkipReason::Size);
@@ -95,7 +97,7 @@ impl PendingCopy {
             .try_for_each(|parent| File::open(parent)?.sync_all())
     }
 
-    /// Makes the copy appear.
+    /// Publishes the copy under its final name.
     pub(super) fn finish(self) -> io::Result<CopyOutcome> {
         Ok(CopyOutcome { directory: self.publish()?, skip_reason: self.skip_reason })
     }
@@ -114,7 +116,7 @@ impl PendingCopy {
                     .filter_map(|entry| entry.file_name().into_string().ok()),
             ))
         };
-        // A container whose removal has failed comes here again.
+        // If its removal failed, the same container is rescued again.
         let earlier = names()?.into_iter().find(|name| {
             age_of(name).is_some() && name.split('_').nth(1) == self.name.split('_').nth(1)
         });
@@ -137,7 +139,8 @@ impl PendingCopy {
     }
 }
 
-/// Returns the age that its container had, from the name of a copy. A directory that a person has renamed is no copy.
+/// Parses the container's age in seconds from the name of a copy. Returns `None` for a directory
+/// that an admin renamed, which then does not count as a copy.
 fn age_of(name: &str) -> Option<u64> {
     match Vec::from_iter(name.split('_'))[..] {
         [time, _, age] if time.len() == "20300102T030405Z".len() => {
@@ -147,7 +150,7 @@ fn age_of(name: &str) -> Option<u64> {
     }
 }
 
-/// Returns the names of the copies that are too many.
+/// Returns the copies to delete: see [`COPIES_KEPT`].
 fn expired(names: Vec<String>) -> Vec<String> {
     let mut copies =
         Vec::from_iter(names.into_iter().filter_map(|name| Some((age_of(&name)?, name))));

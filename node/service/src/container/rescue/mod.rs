@@ -1,7 +1,9 @@
-//! Copy of the SQLite databases that a container has outside its volumes, between its stop and its removal.
+//! Saves the SQLite databases that a container has outside its volumes, after it stops and before
+//! it is removed.
 //!
-//! The container's unit runs this before each removal, so it also happens after a crash, at boot, and while no daemon runs. The unit
-//! ignores a failure, because nothing may keep a service from its start.
+//! The container's systemd unit runs this before every removal, so it also works after a crash, at
+//! boot, and without a running daemon. The unit ignores a failure, because nothing may prevent a
+//! service from starting.
 
 mod copies;
 
@@ -23,22 +25,27 @@ use baton_files::image::files::absolute;
 pub use copies::directory;
 use copies::{CopyOutcome, PendingCopy};
 
-/// Word after `baton shim` that leads here. An older baton fails on it, and does nothing.
+/// Subcommand of `baton shim` that runs the rescue. An older baton rejects it and does nothing.
 pub const COMMAND: &str = "rescue";
 
-/// Ending of the name under which a stopped container stays if its databases cannot be copied.
+/// A stopped container whose databases cannot be copied is kept, with this suffix added to its
+/// name.
 pub(super) const UNSAVED_SUFFIX: &str = "-unsaved";
 
-/// Endings of the files that hold the last transactions of a database. SQLite makes the file `-shm` anew.
+/// Suffixes of the files that hold a database's latest transactions. `-shm` is left out, because
+/// SQLite recreates it.
 const JOURNAL_SUFFIXES: [&str; 2] = ["-wal", "-journal"];
 
-/// Least time for an answer of the engine. It exceeds that of the removal, which must not succeed where this has given up.
+/// Minimum timeout for an engine call. It is longer than the removal's timeout, so that the removal
+/// cannot succeed after the rescue gave up.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time for the copy. The unit allows 60 s beyond the stop, and the container must still be set aside after a failure.
+/// The unit allows 60 s beyond the stop. If the copy fails, time must remain to rename the
+/// container.
 const COPY_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Runs the rescue. The arguments are the group, the engine's client, the container, and the seconds for an answer of the engine.
+/// Runs the rescue. The arguments are the group, the engine's client binary, the container, and the
+/// engine timeout in seconds.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let args = Vec::from_iter(arguments.map(|word| word.to_string_lossy().into_owned()));
     let run = || {
@@ -73,10 +80,11 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Copies the databases of a stopped container that no unit removes. Returns the directory of the copy, if it had any.
+/// Rescues the databases of a stopped container whose removal is not done by a unit. Returns the
+/// directory of the copy, or `None` if there were no databases.
 ///
 /// # Errors
-/// The container has databases without a copy, or may have.
+/// Some databases were not copied, or may not have been.
 pub(crate) async fn before_removal(
     group: &GroupName,
     engine: ContainerEngine,
@@ -97,12 +105,14 @@ async fn rescue(
         .map_err(|_| unresponsive())?;
     let Some(container) = found?.pop() else { return Ok(None) };
     let stopped = async {
-        // If this fails, the engine exports the files.
+        // If the layer cannot be opened, the copy falls back to an export by the engine.
         let layer = WritableLayer::for_container(engine, &container).await.unwrap_or_default();
-        // After a failed stop, the removal kills the container. A copy of files in use is better than none.
+        // After a failed stop, the removal kills the container. A copy of files in use is better
+        // than none.
         (layer, container.state.pid == 0 || engine.stop(&container.id).await.is_ok())
     };
-    // A stop may rightly take long, but the socket of a dead Docker takes requests, too.
+    // A stop can legitimately be slow, so it has no timeout. But a dead Docker's socket still
+    // accepts requests, so poll the engine meanwhile.
     let engine_dies = async {
         loop {
             sleep(Duration::from_secs(5)).await;
@@ -139,10 +149,12 @@ async fn rescue(
     if !is_stopped {
         return Err(reason); // under another name, it would keep the port of the service
     }
-    // The restart policy of an adopted container would start it at the next boot. Podman refuses this option, and needs none.
+    // The restart policy of an adopted container would start it at the next boot. Podman refuses
+    // this option, and needs none.
     let _ =
         timeout(ENGINE_TIMEOUT / 2, engine.query(&["update", "--restart=no", &container.id])).await;
-    // The removal goes by the name. An earlier container keeps this one, so that there is one at most.
+    // The unit removes the container by name, so renaming saves it. The rename fails if an earlier
+    // container has that name, so at most one is kept.
     let unsaved_name = format!("{name}{UNSAVED_SUFFIX}");
     Err(
         match timeout(ENGINE_TIMEOUT, engine.query(&["rename", &container.id, &unsaved_name]))
@@ -179,7 +191,8 @@ fn copy_from_layer(layer: &WritableLayer, mut copy: PendingCopy) -> io::Result<C
     copy.finish()
 }
 
-/// Takes the databases from an archive of the whole container, which is slow. It is the only way to a stopped one without overlayfs.
+/// Copies the databases out of an export of the whole container. This is slow, but it is the only
+/// way to read a stopped container without overlayfs.
 async fn copy_from_export(
     engine: ContainerEngine,
     container: &ContainerInfo,
@@ -195,7 +208,7 @@ async fn copy_from_export(
     });
     let args = ["export", &container.id];
     let (sent, copy) = tokio::join!(engine.stream_archive(&args, pipe.into()), reading);
-    // A failure of the reader closes the pipe, and is the cause if the engine fails, too.
+    // Report the reader's error first: it closes the pipe, which makes the engine fail too.
     let copy = copy?;
     sent.and_then(|()| copy.finish().map_err(|error| error.to_string()))
 }

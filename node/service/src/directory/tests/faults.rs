@@ -1,14 +1,14 @@
-//! Failures of single changes of the file system, in the thread of a test.
+//! Fault injection for single file system changes. A fault affects only the test's own thread.
 
 use std::cell::Cell;
 use std::io;
 
-/// Failure after a number of steps that succeed.
+/// A failure that occurs after the given number of successful steps.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
-    /// A single step finds the disk full.
+    /// One step fails with a full disk.
     DiskFull(u32),
-    /// No further step has an effect, not even one that cleans up.
+    /// All further steps fail, including cleanup, as if the daemon were killed.
     Kill(u32),
 }
 
@@ -17,7 +17,7 @@ thread_local! {
     static WAS_TRIGGERED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `work` with a fault. Also returns whether the work has come as far as that.
+/// Runs `work` with a fault. Also returns whether the fault was triggered.
 pub(super) fn with_fault<T>(fault: Option<Fault>, work: impl FnOnce() -> T) -> (T, bool) {
     FAULT.set(fault);
     let result = work();

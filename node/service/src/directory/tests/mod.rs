@@ -1,3 +1,5 @@
+//! Tests of switching between views in a temporary directory, and of what happens to user files.
+
 pub(super) mod faults;
 mod sequences;
 
@@ -85,7 +87,7 @@ fn only_changed_files_get_a_newer_mtime_even_in_a_rollback() {
 #[test]
 fn old_view_deletion_yields_to_other_work_and_resumes() {
     let mut server = Server::new();
-    // Without the size of the release, a switch makes room first.
+    // Without a manifest, the release's size is unknown, and a switch frees space first.
     let manifest = Manifest::new(ChunkParams::SMALL, None, Vec::new()).unwrap();
     server.directory = server.directory.with_manifest(Some(Arc::new(manifest)));
     (1..=4).for_each(|number| server.publish(number, LinkMode::Whole));
@@ -157,7 +159,7 @@ fn parallel_copy_is_complete_and_shares_only_unedited_files() {
     assert_eq!(server.read("shop.baton-data/edited-2/d0/e0/f0").unwrap(), "D0/E0/F0");
 }
 
-/// Returns a manifest with which a directory finds room for a draft.
+/// Returns a manifest that always passes the disk space check for a draft.
 fn empty_manifest() -> Option<Arc<Manifest>> {
     Some(Arc::new(Manifest::new(ChunkParams::SMALL, None, Vec::new()).unwrap()))
 }
@@ -291,7 +293,7 @@ fn new_persist_path_hides_no_file_of_the_current_release() {
         persist::create_missing(&server.directory, &tree, &empty, None).unwrap();
         assert_eq!(server.read("shop/docs/manual").unwrap(), "manual");
     }
-    // Without the link, the server's own files are still found, and no second directory is made.
+    // Without the symlink, the local files are still found, and no second directory is created.
     fs::remove_file(&server.directory.path).unwrap();
     persist::create_missing(&server.directory, &tree, &empty, None).unwrap();
     server.directory.publish(release, &tree, LinkMode::Whole).unwrap();
@@ -342,7 +344,7 @@ fn user_data_directory_outlives_the_views() {
     server.publish(1, LinkMode::Whole);
     assert_eq!(server.read("shop/fonts/font").unwrap(), "font");
 
-    // A new server has the home from a backup, and an empty directory.
+    // A new server has the user data directory from a backup, and an empty group directory.
     fs::remove_dir_all(&server.directory.views).unwrap();
     fs::remove_file(&server.directory.path).unwrap();
     fs::create_dir(&server.directory.path).unwrap();
@@ -431,7 +433,7 @@ fn a_database_moves_with_its_journal_once_no_process_has_it_open() {
     let open = fs::File::open(server.directory.path.join("db.sqlite3")).unwrap();
     assert_eq!(server.directory.separate_databases(None).unwrap(), [Path::new("db.sqlite3")]);
     drop(open);
-    // A process that another test starts has the file open until its exec.
+    // A child process forked by another test keeps the file open until it calls exec.
     assert!((0..1000).any(|_| server.directory.separate_databases(None).unwrap().is_empty()));
     server.publish(1, LinkMode::Whole);
     let real = server.directory.path.join("db.sqlite3").canonicalize().unwrap();
@@ -449,7 +451,7 @@ fn switch_skips_unchanged_files_until_scrub_finds_corruption() {
         fs::write(&logo, text).unwrap();
         fs::File::open(&logo).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     };
-    // After a fault of the disk, the file still has the state in which it was hashed.
+    // Disk corruption leaves the file's metadata as it was when the file was hashed.
     edit("rot!");
     let cache = server.directory.lock().unwrap().hashes.cache;
     cache.read((&logo.metadata().unwrap()).into(), || Ok(blake3::hash(b"logo"))).unwrap();
@@ -468,7 +470,7 @@ fn switch_skips_unchanged_files_until_scrub_finds_corruption() {
     assert_eq!(server.read("shop/logo").unwrap(), "logo");
     assert_eq!(server.read("shop.baton-data/edited-9/logo").unwrap(), "mine");
 
-    // Only root could delete a file of a view as it is.
+    // A view is read-only, so only root could delete the file without this.
     let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     fs::set_permissions(&server.directory.path, open).unwrap();
     fs::remove_file(&logo).unwrap();

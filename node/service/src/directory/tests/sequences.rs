@@ -1,4 +1,5 @@
-//! Random sequences of deployments, writes by users and failures. No byte that a user has written is lost.
+//! Property test: random sequences of deployments, user writes and injected faults never lose a
+//! byte that a user wrote.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -21,20 +22,20 @@ const PATHS: [&str; 9] = [
     "db.sqlite3",
 ];
 
-/// Paths that come into `persist`, and leave it.
+/// Paths that are added to and removed from `persist`.
 const PERSIST_PATHS: [&str; 5] = ["public/uploads", ".env", "db.sqlite3", "docs", "cache/a"];
 
 #[derive(Clone, Debug)]
 enum Step {
     /// Deployment of a release, or a rollback to it.
     Deploy(u8, Option<Fault>),
-    /// The next releases have a process if the last ones had none, and the other way round.
+    /// Toggles between files-only releases and releases with a process.
     ChangeKind,
     Persist(&'static str),
     /// Start of the daemon.
     Restart(Option<Fault>),
     Append(&'static str),
-    /// `sed -i`: a new file takes the place of the old one, or of a link.
+    /// Like `sed -i`: a new file replaces the old file or symlink.
     Replace(&'static str),
     Move(&'static str, &'static str),
     Chmod(&'static str, u32),
@@ -71,12 +72,12 @@ struct Scenario {
     root: TempDir,
     directory: GroupDirectory,
     linking: LinkMode,
-    /// Lines that users have written. Each is different.
+    /// Lines that users wrote. Each is unique.
     written: Vec<String>,
 }
 
 impl Scenario {
-    /// Begins with a site that runs, and has a file at each path.
+    /// Starts with a live site that has a file at each path.
     fn new(linking: LinkMode) -> Self {
         let root = tempfile::tempdir().unwrap();
         let persist = PERSIST_PATHS.map(PathBuf::from);
@@ -101,7 +102,7 @@ impl Scenario {
         self.root.path().join(format!("store/{}/tree", ReleaseId([number; 32])))
     }
 
-    /// Takes the steps of the daemon.
+    /// Performs the same steps as the daemon.
     fn deploy(&self, number: u8) -> Result<(), String> {
         let (directory, release, tree) =
             (&self.directory, ReleaseId([number; 32]), self.tree(number));
@@ -192,7 +193,7 @@ impl Scenario {
         self.written.extend(has_written.then(|| line.trim().to_owned()));
     }
 
-    /// Asserts that each line of the users is in a file below these paths.
+    /// Asserts that every line that a user wrote is in some file below `paths`.
     #[track_caller]
     fn assert_all_in(&self, paths: &[&Path]) {
         let (mut pending, mut found) =
@@ -212,7 +213,8 @@ impl Scenario {
         assert!(lost.is_empty(), "lost: {lost:?}");
     }
 
-    /// Deploys until all earlier views are gone. Then all data must be where a backup looks.
+    /// Deploys until all earlier views are deleted, and asserts that all data is in the directories
+    /// that a backup covers.
     fn finish(mut self) {
         for number in [1, 2, 3, 1, 2] {
             self.apply(&Step::Deploy(number, None));
@@ -236,7 +238,8 @@ proptest! {
     }
 }
 
-/// The first deployment moves the uploads into the home, and the database into its directory.
+/// The first deployment moves the uploads into the user data directory, and the database into its
+/// own directory.
 #[test]
 fn data_stays_available_whichever_step_of_its_move_fails() {
     for fault in [Fault::DiskFull, Fault::Kill] {

@@ -1,4 +1,4 @@
-//! Last lines of a unit, as the report of a failure quotes them.
+//! Builds the failure report for a unit, which quotes the last lines of its output.
 
 use std::path::Path;
 
@@ -9,19 +9,21 @@ use super::UnitSupervisor;
 use crate::logs;
 use crate::systemd::{environment, journal, stderr, task};
 
-/// Last lines of the service's output in the reason of a failure.
 const QUOTED_LINES: usize = 10;
 
 impl UnitSupervisor {
-    /// Whether a file of `EnvironmentFile=` holds settings of the server. The other ones are written for each start, in any slot.
+    /// Whether an `EnvironmentFile=` path holds the server's settings, as opposed to a file that is
+    /// generated for each start, in any slot.
     pub(super) fn is_settings_file(&self, path: &Path) -> bool {
         !environment::is_env_output(path)
             && !path.starts_with(self.dir.parent().unwrap_or(&self.dir))
     }
 
-    /// Returns why the start that was seen last has ended, if systemd has restarted the unit by itself since then.
+    /// Returns why the last observed invocation exited, if systemd has restarted the unit
+    /// automatically since then.
     ///
-    /// The unit's state does not tell: a restart can be over between two looks, and `systemctl restart` is no crash.
+    /// The unit's state cannot show this: a restart can finish between two polls, and
+    /// `systemctl restart` is not a crash.
     pub(super) async fn detect_crash(&mut self) -> Option<String> {
         let name = self.unit.name.clone();
         let restarts = self.systemd.restarts(&name).await.ok()?;
@@ -36,7 +38,8 @@ impl UnitSupervisor {
         reason
     }
 
-    /// Like [`Self::failure_report`]. For a task, it adds the standard error, and the command that shows more.
+    /// Like [`Self::failure_report`]. For a task, also adds its standard error and the command that
+    /// shows the full log.
     pub(super) async fn task_failure_report(
         &mut self,
         unit: &str,
@@ -65,19 +68,21 @@ impl UnitSupervisor {
         logs::read_only_hint(output, &self.launcher.group, Some(&self.launcher.config))
     }
 
-    /// Adds the last lines of one start of a unit to `text`, without any secret.
+    /// Returns `text` followed by the last output lines of one invocation of a unit, with secrets
+    /// masked.
     pub(super) async fn failure_report(
         &mut self,
         unit: &str,
         text: &str,
         invocation: &str,
     ) -> String {
-        // An adopted unit has files with settings of its own.
+        // An adopted unit has its own environment files, whose values must be masked too.
         let files = self.systemd.environment_files(unit).await.unwrap_or_default();
         self.launcher
             .secrets
             .add_files(files.into_iter().filter(|path| self.is_settings_file(path)));
-        // Each probe cancels the wait for a change. With a short `ready.interval`, a reading that began anew each time would never end.
+        // Keep the read running across calls, because each probe cancels the wait for a change.
+        // With a short `ready.interval`, a read that restarted each time would never finish.
         self.journal_read.take_if(|(read, _)| read != invocation);
         let (_, read_task) = self.journal_read.get_or_insert_with(|| {
             let id = invocation.to_owned();
@@ -86,7 +91,8 @@ impl UnitSupervisor {
         let lines = read_task.await.unwrap_or_default().join("\n");
         self.journal_read = None;
         let text = format!("{text}\n{}", self.launcher.secrets.redact(&lines));
-        // The hint is about `writable`, which images lack. A text that is too long keeps its end, and so the hint.
+        // The hint is about `writable`, which images do not have. It goes last, because shortening
+        // keeps the end of the text.
         let hint = self.read_only_hint(&lines).filter(|_| self.launcher.config.container.is_none());
         let text = format!("{text}\n{}", hint.unwrap_or_default());
         text::shorten(text.trim_end_matches('\n'), REASON_BYTES_MAX)

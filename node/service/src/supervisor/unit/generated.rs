@@ -1,4 +1,4 @@
-//! Units that baton writes, for programs and for containers.
+//! Writes the systemd units for services that baton runs itself, as executables or as containers.
 
 use std::path::{Path, PathBuf};
 
@@ -15,10 +15,10 @@ use baton_files::access::FileAccess;
 use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically;
 
-/// Name of the file with the environment variables of a release.
+/// File with a release's environment variables.
 pub(super) const VARIABLES_FILE: &str = "variables";
 
-/// Process of a release that has a unit: the service, or a worker.
+/// A release's service or one of its workers, with the unit that runs it.
 pub(super) struct UnitProcess<'a> {
     pub(super) unit: &'a UnitConfig,
     pub(super) run: &'a ProcessSpec,
@@ -48,7 +48,8 @@ impl UnitSupervisor {
         self.put_unit(&text).map_err(error_at(&unit_file::path(unit)))
     }
 
-    /// Adds the lines with which a unit stops its present process to its next text, if that process has other settings.
+    /// If the running process has other stop settings than the new unit `text`, appends the lines
+    /// that stop it in the old way.
     pub(super) async fn with_old_stop_lines(
         &mut self,
         unit: &UnitConfig,
@@ -62,7 +63,8 @@ impl UnitSupervisor {
         Ok(text + &lines)
     }
 
-    /// Removes these lines from each unit whose old process has ended.
+    /// Removes the lines of [`Self::with_old_stop_lines`] from each unit whose old process has
+    /// exited.
     pub(super) async fn remove_old_stop_lines(&mut self) -> Result<(), SystemdError> {
         if !self.has_old_stop_lines
             || self.launcher.kind.stop_settings_source() == StopSettingsSource::Unit
@@ -138,7 +140,7 @@ impl UnitSupervisor {
         }
     }
 
-    /// Lets the containers that an older baton has started keep their databases, too. That restarts nothing.
+    /// Adds the database rescue to container units that an older baton wrote. Restarts nothing.
     pub(super) async fn add_rescue_hook(&mut self) -> Result<(), String> {
         for unit in self.installed_worker_units().into_iter().chain([self.unit.clone()]) {
             let path = unit_file::path(&unit);
@@ -152,7 +154,7 @@ impl UnitSupervisor {
         Ok(())
     }
 
-    /// Returns the path of a file with variables. Engines read another format than systemd.
+    /// Containers get a separate file, because the engines read a different format than systemd.
     pub(super) fn variables_file(&self, launch: &Launch, name: &str) -> PathBuf {
         self.dir.join(if launch.container.is_some() {
             format!("container-{name}")
@@ -187,7 +189,8 @@ impl UnitSupervisor {
         self.write_private(file, &text)
     }
 
-    /// Returns an adopted unit that also gets the variables of the group, from a file with this name.
+    /// Writes the group's variables to a file named after `name`, and returns the adopted unit's
+    /// configuration with that file added.
     pub(super) fn with_group_variables(
         &self,
         unit: &UnitConfig,
@@ -215,7 +218,8 @@ impl UnitSupervisor {
         write_atomically(file, text.as_bytes()).map_err(|error| error.to_string())
     }
 
-    /// Stops a unit whose next file would not know the present container, for example after a change of the engine.
+    /// Stops the unit if its next unit file could not remove the current container, for example
+    /// after a change of engine.
     pub(super) async fn stop_if_container_changes(
         &mut self,
         unit: &UnitConfig,
@@ -229,7 +233,7 @@ impl UnitSupervisor {
         {
             return Ok(());
         }
-        // With this file, the next daemon would think that a person has stopped the service.
+        // If this file remained, the next daemon would conclude that an admin stopped the service.
         if *unit == self.unit {
             self.remove_state_file(SETTINGS_FILE).map_err(|error| error.to_string())?;
         }

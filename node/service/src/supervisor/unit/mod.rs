@@ -1,9 +1,17 @@
-//! Supervision by systemd. The processes of the unit see the files of the group's release, whoever starts them.
+//! Supervises a service through systemd. The unit's processes see the group's release, no matter
+//! who starts them.
 //!
-//! An adopted unit keeps its own user, limits, environment and log. baton writes the units of all other services. Tasks of
-//! releases run in units of their own (`task`). `slots` has what two instances side by side need. `generated` writes units, and
-//! `workers` replaces the further processes of a release. `together` restarts further adopted units with the service.
-//! `release_files` prepares what a unit mounts. `failure_report` quotes a unit that has failed. `php` runs the PHP-FPM of a site.
+//! An adopted unit keeps its own user, limits, environment and log, and baton only adds a drop-in.
+//! For every other service, baton writes the unit.
+//!
+//! - `generated`: writes those units
+//! - `release_files`: prepares the files that a unit mounts
+//! - `slots`: runs two instances side by side
+//! - `workers`: replaces a release's workers
+//! - `together`: restarts additional adopted units with the service
+//! - `task`: runs tasks and jobs in their own units
+//! - `php`: runs a site's PHP-FPM
+//! - `failure_report`: quotes the output of a failed unit
 
 mod failure_report;
 mod generated;
@@ -42,20 +50,20 @@ use baton_host::config::{UnitConfig, UnitOrigin};
 use baton_host::user;
 use workers::WorkerTracker;
 
-/// Interval at which the unit's state is read. A crash is also noticed by the next probe.
+/// How often the unit's state is read. The next probe also detects a crash.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Time for a unit to start or stop when the daemon starts. A service that crashes again and again never does; it then
-/// counts as running and not ready, so that a rollout can mend it.
+/// How long a starting daemon waits for the unit to finish starting or stopping. A crash-looping
+/// service never does. It then counts as running but not ready, so that a rollout can fix it.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time in which systemd notices the end of a process.
+/// How long systemd may take to notice that a process exited.
 const EXIT_DETECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time limit for a comparison of settings, which holds up the supervision of the service.
+/// Short, because supervision of the service is blocked while settings are compared.
 const SETTINGS_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Service that systemd runs.
+/// Supervisor for a service that runs as a systemd unit.
 pub struct UnitSupervisor {
     launcher: Launcher,
     unit: UnitConfig,
@@ -66,19 +74,21 @@ pub struct UnitSupervisor {
     poll_interval: Interval,
     /// State that was reported last.
     last_state: Option<UnitState>,
-    /// Number of automatic restarts that systemd had counted at the last look.
+    /// systemd's count of automatic restarts at the last poll.
     restarts: Option<u32>,
-    /// Last lines that are being read, with the id of their start.
+    /// Journal read in progress, with the invocation id that it is for.
     journal_read: Option<(String, JoinHandle<Vec<String>>)>,
     workers: WorkerTracker,
     /// Whether a unit file may still have the lines that stop a process of the previous release.
     has_old_stop_lines: bool,
-    /// Choice for a drop-in. It changes only with an ordered start, so that an upgrade of baton gives no service further variables.
+    /// Whether the drop-in reads or drops the `export` lines of environment files. It changes only
+    /// when baton is told to start the service, so that upgrading baton never gives a service
+    /// additional variables.
     exports: ExportHandling,
 }
 
 impl UnitSupervisor {
-    /// Returns whether the unit is a person's own, to which baton only adds a drop-in.
+    /// Returns whether the unit is the admin's own, to which baton only adds a drop-in.
     fn has_drop_in(&self) -> bool {
         self.launcher.kind.start_method() == kind::StartMethod::DropIn
     }
@@ -106,7 +116,8 @@ impl UnitSupervisor {
         }
     }
 
-    /// Returns the release that baton has given to a process; `None` if it has the files or the container from before an adoption.
+    /// Returns the release that baton gave to a process. `None` if it still uses the files or the
+    /// container from before an adoption.
     fn mounted_release(&self, process: u32) -> Result<Option<ReleaseId>, String> {
         let failed = |error| format!("the files of process {process}: {error}");
         match mounts::mounted_release(process, &self.unit.directory).map_err(failed)? {
@@ -117,19 +128,21 @@ impl UnitSupervisor {
         }
     }
 
-    /// Returns the directory at which the process that runs has its release, if `node.toml` names another one now.
+    /// Returns the directory at which the running process has its release mounted, if that differs
+    /// from the one in `node.toml`.
     fn former_directory(&self) -> Option<PathBuf> {
         let directory = &self.unit.directory;
         let (_, mount_point) = mounts::mounted_release(self.main_pid()?, directory).ok()??;
-        // systemd mounts at the place to which a link leads, such as Capistrano's `current`. The default directory is such a link.
+        // systemd resolves a symlink, such as Capistrano's `current`, and mounts at its target. The
+        // default directory is such a symlink.
         let is_default = [directory, &mount_point].iter().all(|it| it.starts_with(&self.data_dir));
         let is_same =
             mount_point == *directory || directory.canonicalize().is_ok_and(|it| it == mount_point);
         (!is_same && !is_default).then_some(mount_point)
     }
 
-    /// Returns the release whose files a process sees. Until the first deployment after an adoption, these are the
-    /// service's own files.
+    /// Returns the release whose files a process sees. Until the first deployment after an
+    /// adoption, these are the service's own files.
     fn release_of(&self, process: u32) -> Result<ReleaseId, String> {
         let adoption = || AdoptionRecord::load(&self.dir).map(|adoption| adoption.release);
         self.mounted_release(process)?.or_else(adoption).ok_or_else(|| {
@@ -138,13 +151,15 @@ impl UnitSupervisor {
         })
     }
 
-    /// Whether the unit was started, and has not retired. If not, nobody can have stopped it.
+    /// Whether the unit was started and not retired. Otherwise, an inactive unit does not mean that
+    /// an admin stopped it.
     fn was_started(&self) -> bool {
         let has_run = self.dir.join(SETTINGS_FILE).exists();
         if !self.has_drop_in() {
             return has_run && unit_file::path(&self.unit).exists();
         }
-        // A server that joins an adopted group has the unit, too, but no process of it was ever adopted there.
+        // A server that joins an adopted group also has the unit, but no process was ever adopted
+        // there.
         has_run
             || (self.launcher.config.second.is_none() && AdoptionRecord::load(&self.dir).is_some())
     }
@@ -173,16 +188,17 @@ impl UnitSupervisor {
         })
     }
 
-    /// Reads the state until the unit neither starts nor stops, or until that takes too long.
+    /// Polls until the unit is neither starting nor stopping, or until [`SETTLE_TIMEOUT`] has
+    /// passed.
     async fn wait_until_settled(&mut self) -> Result<ProcessState, String> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         self.relink_to_group().await?;
         loop {
-            // The order matters: a job that is over has set the state.
+            // Check for a job first: once the job is gone, the state is up to date.
             let has_job =
                 self.systemd.has_job(&self.unit.name).await.map_err(|it| it.to_string())?;
             let unit = self.systemd.state(&self.unit.name).await.map_err(|it| it.to_string())?;
-            // At boot, the daemon runs before the unit's turn has come.
+            // At boot, the daemon can start while the unit's start job is still queued.
             if has_job && unit == UnitState::Inactive {
                 sleep(JOB_POLL_INTERVAL).await;
                 continue;
@@ -211,20 +227,21 @@ impl UnitSupervisor {
         }
     }
 
-    /// Returns whether baton has written the unit before the data directory was emptied. Such a unit runs deleted files, or fails
-    /// at each start. The installation of the group's release replaces it.
+    /// Returns whether baton wrote the unit before the data directory was wiped. Such a unit runs
+    /// deleted files, or fails on every start. Installing the group's release replaces it.
     fn is_orphaned(&self) -> Result<bool, String> {
         let container = self.launcher.config.container.as_ref();
         let may_be_adopted = self.has_drop_in() || container.is_some_and(|it| it.name.is_some());
         Ok(!may_be_adopted && self.next_release()?.is_none())
     }
 
-    /// Waits until a restart has led to a new process, or to none. systemd ends every job by itself.
+    /// Waits until a restart has produced a new process, or has failed. Needs no timeout, because
+    /// systemd ends every job by itself.
     async fn wait_for_restart(&mut self, before: &UnitState) -> UnitState {
         let name = self.unit.name.clone();
         loop {
             sleep(JOB_POLL_INTERVAL).await;
-            // The order matters: a job that is over has set the state.
+            // Check for a job first: once the job is gone, the state is up to date.
             let Ok(has_job) = self.systemd.has_job(&name).await else { continue };
             let Ok(unit) = self.systemd.state(&name).await else { continue };
             let runs = matches!(unit, UnitState::Running { .. }) && unit != *before;
@@ -241,8 +258,8 @@ impl UnitSupervisor {
         Ok(current.or_else(|| AdoptionRecord::load(&self.dir).map(|adoption| adoption.release)))
     }
 
-    /// Makes the unit's next process see the files that the present one sees. An interrupted deployment may have left
-    /// another release.
+    /// Makes the unit's next process see the same files as the current one. An interrupted
+    /// deployment may have left the link at another release.
     async fn pin_release(&mut self, mounted: Option<ReleaseId>) -> Result<(), String> {
         let (store, link) = (&self.launcher.store, &self.launcher.link());
         let current = store.current(link).map_err(|it| it.to_string())?;
@@ -254,7 +271,7 @@ impl UnitSupervisor {
             );
             moved.map_err(|it| it.to_string())?;
         }
-        // A unit that baton writes has the present settings only once a restart applies them.
+        // For a unit that baton writes, new settings take effect only with a restart.
         if self.has_drop_in() || is_other { self.configure_release(mounted).await } else { Ok(()) }
     }
 
@@ -264,7 +281,8 @@ impl UnitSupervisor {
             (UnitOrigin::Adopted, _) => {
                 if let Some(release) = release {
                     let launcher = self.launcher.clone();
-                    // The start has made the tree before. After a change of `persist`, a running service must still be found.
+                    // The tree was created at the last start. Only warn, because a running service
+                    // must still be found after `persist` changes.
                     if let Err(error) =
                         blocking(move || launcher.link_mountable(&launcher.link(), release)).await
                     {
@@ -291,7 +309,7 @@ impl UnitSupervisor {
             (UnitOrigin::Generated { .. }, Some(release)) => self.write_unit(release).await?,
             (UnitOrigin::Generated { .. }, None) => self.write_watcher_unit()?,
         };
-        // An earlier reload may have failed, or its daemon may have been killed before it.
+        // An earlier reload may have failed, or the daemon may have been killed before it.
         let is_stale = self.systemd.needs_reload(&self.unit.name).await.unwrap_or(true);
         if changed || is_stale {
             self.systemd.reload().await.map_err(|it| it.to_string())?;
@@ -318,7 +336,8 @@ impl UnitSupervisor {
         self.configure_release(Some(start.release)).await
     }
 
-    /// Lets the directory of an adopted service show its releases, now that the service no longer runs from that directory.
+    /// Lets an adopted service's directory publish releases, once the service has stopped running
+    /// from that directory.
     async fn take_over(&mut self, release: ReleaseId) -> Result<(), String> {
         let adoption = AdoptionRecord::load(&self.dir);
         if !self.has_drop_in() || adoption.is_some_and(|adoption| adoption.is_unadopting) {
@@ -371,7 +390,8 @@ impl Supervisor for UnitSupervisor {
         failpoint::reach(Failpoint::RestartOrdered);
         let mut unit = self.wait_for_restart(&before).await;
         let mut state = self.state_of(&unit).await;
-        // A process that has just ended has no files, and its last lines say more than that error.
+        // A process that just exited has no mounts to read, and its last output says more than that
+        // error. So wait for systemd to notice the exit.
         let deadline = Instant::now() + EXIT_DETECTION_TIMEOUT;
         while state.is_err() && Instant::now() < deadline {
             unit = self.wait_for_restart(&before).await;
@@ -395,8 +415,8 @@ impl Supervisor for UnitSupervisor {
         }
     }
 
-    /// Leaves the process running, because one restart job replaces it. Units that depend on this one would stay stopped
-    /// after a stop.
+    /// Leaves the process running, because a single restart job replaces it. After a separate stop,
+    /// units that depend on this one would stay stopped.
     async fn stop(&mut self, _: &ProcessSpec) -> String {
         "replaced".to_owned()
     }

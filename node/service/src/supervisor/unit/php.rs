@@ -1,6 +1,8 @@
-//! PHP-FPM of one group. It has a unit of its own, so that it gets the group's variables like any process, and never runs as root.
+//! Runs a group's PHP-FPM. It has its own unit, so that it gets the group's variables like any
+//! other process, and never runs as root.
 //!
-//! systemd holds its socket. So a restart refuses no request: the old one ends its requests, and new ones wait meanwhile.
+//! systemd holds the socket, so a restart drops no request: the old process finishes its requests
+//! while new ones wait.
 
 use std::time::Duration;
 
@@ -14,17 +16,17 @@ use crate::systemd::{JOB_POLL_INTERVAL, unit_file};
 use baton_host::config::UnitConfig;
 use baton_host::site;
 
-/// Name of the file with the environment variables.
 const VARIABLES_FILE: &str = "php-variables";
 
-/// Settings that put PHP's errors into the journal, and the variables into `$_ENV`. In a pool, `syslog` would count as a path.
+/// Sends PHP's errors to the journal, and fills `$_ENV`. These are command-line options, because a
+/// pool file would treat `syslog` as a path.
 const PHP_OPTIONS: &str = "-d log_errors=1 -d error_log=syslog -d variables_order=EGPCS";
 
-/// Time limit for a restart. systemd gives the stop and the start 90 s each.
+/// systemd allows 90 s each for the stop and the start.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(190);
 
 impl UnitSupervisor {
-    /// Starts the group's PHP-FPM anew for a release, if it has one. That also empties opcache.
+    /// Restarts the group's PHP-FPM for a release, if the group has one. This also clears opcache.
     pub(super) async fn restart_php(&mut self, launch: &Launch) -> Result<(), String> {
         let Some(unit) = self.launcher.config.php_unit() else { return Ok(()) };
         let is_new = self.write_php(&unit, launch)?;

@@ -1,4 +1,4 @@
-//! Files that a unit mounts: a release, and the paths of `persist`.
+//! Prepares the files that a unit mounts: the release and the `persist` paths.
 
 use super::UnitSupervisor;
 use crate::launch::{Launch, Launcher};
@@ -28,7 +28,8 @@ impl UnitSupervisor {
                 }
                 None => launcher.provision(&launch)?,
             }
-            // A task before the first start must be able to write a database that was there.
+            // A task that runs before the first start must be able to write to an existing
+            // database.
             if !launcher.has_run(&launcher.group) && launcher.user().is_some() {
                 launcher.separate_databases()?;
             }
@@ -37,7 +38,7 @@ impl UnitSupervisor {
         .await
     }
 
-    /// Writes the unit that copies the `env_file`, if that needs a copy.
+    /// Writes the helper unit that copies the `env_file`, if a copy is needed.
     pub(super) async fn write_env_copy_unit(&mut self) -> Result<(), String> {
         let Some(file) = &self.unit.environment.file else { return Ok(()) };
         match env_file_copy::ensure_unit(file)
@@ -48,7 +49,8 @@ impl UnitSupervisor {
         }
     }
 
-    /// Gives the databases their directories, and the tree the latest state of its release. The service is about to restart.
+    /// Just before a restart, moves each database into its own directory and refreshes the
+    /// release's mountable tree.
     pub(super) async fn prepare_mounts(&mut self, launch: &Launch) -> Result<(), String> {
         if launch.container.is_some() {
             return Ok(());
@@ -56,7 +58,8 @@ impl UnitSupervisor {
         let before = self.main_pid().and_then(|it| self.mounted_release(it).ok()?);
         let separate = |launcher: Launcher| blocking(move || launcher.separate_databases());
         let mut in_use = separate(self.launcher.clone()).await?;
-        // Other units may depend on an adopted one, and with two slots the other instance serves.
+        // Stop the service to close its databases, with two exceptions: other units may depend on
+        // an adopted unit, and with two slots the other instance is serving.
         if !in_use.is_empty() && !self.has_drop_in() && self.launcher.config.second.is_none() {
             self.stop_all().await.map_err(|it| it.to_string())?;
             in_use = separate(self.launcher.clone()).await?;
@@ -64,7 +67,8 @@ impl UnitSupervisor {
         self.launcher.directory().report_in_use(&in_use);
         let (launcher, launch) = (self.launcher.clone(), launch.clone());
         blocking(move || {
-            // The way back must find its tree, because the disk may be full by then. A failure shows again if it is needed.
+            // Build the previous release's tree now, because the disk may be full at the time of a
+            // rollback. Ignore a failure, which recurs if the tree is needed.
             if let Some(before) = before.and_then(|it| launcher.load(it).ok()) {
                 let _ = launcher.mountable_tree(&before);
             }
@@ -76,7 +80,7 @@ impl UnitSupervisor {
 
     /// Stops the service and its workers ahead of their restart.
     async fn stop_all(&mut self) -> Result<(), SystemdError> {
-        // With this file, the next daemon would think that a person has stopped the service.
+        // If this file remained, the next daemon would conclude that an admin stopped the service.
         self.remove_state_file(SETTINGS_FILE)?;
         for unit in self.installed_worker_units().into_iter().chain([self.unit.clone()]) {
             self.systemd.stop(&unit.name).await?;

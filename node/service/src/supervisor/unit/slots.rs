@@ -1,4 +1,7 @@
-//! Units of two instances side by side. Each slot has a unit, which is enabled while the slot holds an instance.
+//! Runs two instances of a service side by side. Each slot has its own unit, which is enabled while
+//! the slot holds an instance.
+//!
+//! A *trial* is an instance that listens on a separate socket, where only probes reach it.
 
 use std::io;
 
@@ -14,16 +17,17 @@ use crate::systemd::{SystemdError, UnitState, drop_in, environment, unit_file};
 use baton_files::access::FileAccess;
 use baton_host::store::write_atomically;
 
-/// Name of the file that exists while the unit may run on the socket for trials.
+/// Marker file that exists while the unit may be running as a trial.
 const TRIAL_MARKER: &str = "trial";
 
 impl UnitSupervisor {
-    /// Returns the clients for which the unit is set up.
+    /// Returns whether the unit is set up to serve users or only probes.
     pub(super) fn audience(&self) -> Audience {
         if self.dir.join(TRIAL_MARKER).exists() { Audience::Probes } else { Audience::Users }
     }
 
-    /// Records the clients of the next process. A trial ends before its record does, so that it never passes for more.
+    /// Records whom the next process serves. A trial is stopped before its marker is removed, so
+    /// that it is never mistaken for an instance that serves users.
     pub(super) async fn set_audience(&mut self, audience: Audience) -> Result<(), String> {
         if self.audience() == Audience::Probes {
             self.empty_slot().await;
@@ -81,14 +85,16 @@ impl UnitSupervisor {
         if let Some(socket) = self.socket()
             && !self.systemd.is_active(&socket.name).await?
         {
-            // An instance from before `socket = true` has opened the port itself, and cannot hand it over.
+            // An instance that started before `socket = true` was set has opened the port itself,
+            // and cannot hand it over.
             let other = self.launcher.config.slot_unit(self.launcher.slot.other());
             self.systemd.stop(&other.name).await?;
         }
         Ok(())
     }
 
-    /// Stops and disables the unit. Repeats that until it has worked, as the slot's next instance needs the port.
+    /// Stops and disables the unit. Retries until it succeeds, because the slot's next instance
+    /// needs the port.
     pub(super) async fn empty_slot(&mut self) {
         let group = self.launcher.group.clone();
         let mut attempts = Retry::new(&group, "stopping an instance");
@@ -100,7 +106,7 @@ impl UnitSupervisor {
     }
 
     async fn try_empty_slot(&mut self) -> Result<(), SystemdError> {
-        // With this file, the next daemon would think that a person has stopped the unit.
+        // If this file remained, the next daemon would conclude that an admin stopped the unit.
         self.remove_state_file(SETTINGS_FILE)?;
         if self.has_drop_in() || unit_file::path(&self.unit).exists() {
             self.systemd.set_enabled(&self.unit.name, false).await?;
@@ -111,7 +117,8 @@ impl UnitSupervisor {
         self.remove_state_file(TRIAL_MARKER)
     }
 
-    /// Removes the stopped container of an adoption, if it is left. Its restart policy would start it at the next boot.
+    /// Removes the stopped container that was adopted, if it still exists. Its restart policy would
+    /// start it at the next boot.
     async fn remove_adopted_container(&self) {
         if let Some(config) = &self.launcher.config.container
             && let (Some(name), Slot::First) = (&config.name, self.launcher.slot)

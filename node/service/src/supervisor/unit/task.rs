@@ -1,4 +1,4 @@
-//! Tasks and jobs of releases, each in a unit of its own.
+//! Runs the tasks and jobs of a release, each in its own systemd unit.
 
 use std::path::PathBuf;
 
@@ -18,11 +18,11 @@ use crate::systemd::task::{TaskUnitState, free_unit_name, ignore_failure, is_tas
 use crate::systemd::{container, drop_in, environment, unit_file};
 use crate::tasks::{self, lost_reason};
 
-/// Name of the file with the environment variables of a task, which may belong to another release than the service.
+/// Separate from the service's variables, because a task may belong to a different release.
 const TASK_VARIABLES_FILE: &str = "task-variables";
 
 impl UnitSupervisor {
-    /// Starts a task, and returns how it has ended.
+    /// Runs a task, and returns its outcome.
     pub(crate) async fn run_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
         let held = self
             .job_marker_dir(task)
@@ -37,13 +37,13 @@ impl UnitSupervisor {
             if error.is_rejection() && state.is_ok_and(|state| state == TaskUnitState::Unknown) {
                 return TaskOutcome::Failed { reason: error.to_string() };
             }
-            // Without an answer, the task may run nevertheless. Its state says more.
+            // The task may be running even though systemd did not respond, so check its state.
             tracing::warn!(unit = name, %error, "starting a task");
         }
         self.wait_for_task(task).await
     }
 
-    /// Waits for the end of a task that may have been started, and returns how it has ended.
+    /// Waits for a task that may already have been started, and returns its outcome.
     pub(crate) async fn wait_for_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
         let name = self.job_marker_dir(task).and_then(|marker| leftovers::unit_in(&marker));
         let name = name.unwrap_or_else(|| free_unit_name(&self.launcher.group, &task.trigger, &[]));
@@ -83,8 +83,9 @@ impl UnitSupervisor {
         }
     }
 
-    /// Returns the directory that exists once the unit of a job is set up for this run. The runs of a job share its units, so
-    /// without it the unit's result is that of an earlier run.
+    /// Returns the directory that marks a job's unit as set up for this run, or `None` for a task.
+    /// Runs of a job reuse its units, so without the marker, the unit's result belongs to an
+    /// earlier run.
     fn job_marker_dir(&self, task: &TaskLaunch) -> Option<PathBuf> {
         let run_dir = self.dir.parent().filter(|_| matches!(task.trigger, TaskTrigger::Job(_)))?;
         Some(tasks::directory(run_dir, &task.trigger))
@@ -98,13 +99,15 @@ impl UnitSupervisor {
             TaskTrigger::Task(..) => TASK_VARIABLES_FILE.to_owned(),
             TaskTrigger::Job(id) => format!("job-{}-variables", id.job),
         };
-        // This may wait for the directory, which must not hold up the node's reports.
+        // This may wait for the directory's lock, which must not delay the node's reports.
         let (launcher, admitted) = (self.launcher.clone(), launch.clone());
         blocking(move || launcher.validate_and_claim(&admitted)).await?;
         self.prepare_files(launch).await?;
         let (settings, command) = if let Some(service) = &launch.container {
             let waiting = self.launcher.provision_volumes(launch, VolumeUser::Auxiliary).await?;
-            // A migration would change a copy that nobody uses. A job goes on as before `persist`.
+            // Some data is not in its volume yet. A task such as a migration would modify a copy
+            // that nobody uses, so it fails. A job runs without those volumes, as it did before
+            // `persist` was set.
             if !waiting.is_empty() && matches!(occasion, TaskTrigger::Task(..)) {
                 return Err(self.launcher.task_blocked_message(&waiting));
             }
@@ -139,7 +142,8 @@ impl UnitSupervisor {
             .map_or(Ok(()), |marker| tasks::prepare_run(&marker, task, Some(name)))
     }
 
-    /// Returns the settings and the command of a unit that runs a task beside the container of the `service`.
+    /// Returns the settings and the command of a unit that runs a task beside the container of the
+    /// `service`.
     fn task_in_container(
         &self,
         (name, variables): (&str, &str),
@@ -156,7 +160,8 @@ impl UnitSupervisor {
         Ok((settings, container::command(&unit, &auxiliary, run, &variables)))
     }
 
-    /// Returns how a person's command runs beside the container of the `service`, in a unit called `name`.
+    /// Returns the environment in which an admin's command runs next to the `service` container, in
+    /// a unit called `name`.
     pub(crate) fn container_environment(
         &self,
         name: &str,
@@ -175,8 +180,8 @@ impl UnitSupervisor {
         })
     }
 
-    /// Returns the lines that give a unit called `name` the user, files and settings of the service, with this release. Its
-    /// environment variables are written into the file `variables`.
+    /// Returns the unit lines that give the unit `name` the service's user, files and settings, for
+    /// this release. Writes its environment variables to the file `variables`.
     pub(crate) async fn service_settings_lines(
         &mut self,
         name: &str,
@@ -184,7 +189,7 @@ impl UnitSupervisor {
         variables: &str,
     ) -> Result<String, String> {
         self.write_env_copy_unit().await?;
-        // With another name, the settings that a command prints get a file of their own.
+        // Using another unit name gives the variables that `env_command` prints a separate file.
         let unit = self.unit.with_name(name);
         let deletion = environment::cleanup_line(&unit);
         let service = &self.unit.name;

@@ -1,4 +1,5 @@
-//! Further adopted units that get requests. Unlike workers, they restart with the service, while the server is still drained.
+//! The `together` setting: additional adopted units that also serve requests. Unlike workers, they
+//! restart with the service, while the server is still drained.
 
 use std::path::Path;
 
@@ -10,8 +11,9 @@ use crate::systemd::{JOB_POLL_INTERVAL, UNIT_DIR, UnitState, drop_in};
 use baton_host::config::UnitConfig;
 
 impl UnitSupervisor {
-    /// Gives these units the release at `link`, or their own files, and takes the release from each unit that `node.toml` no longer
-    /// names. Returns whether systemd must read its files again.
+    /// Points the `together` units at the release in `link`, or at their own files if it is `None`.
+    /// Removes the drop-in of each unit that is not in `node.toml` any more. Returns whether
+    /// systemd must reload.
     pub(super) fn write_together_drop_ins(
         &self,
         service: &UnitConfig,
@@ -34,7 +36,7 @@ impl UnitSupervisor {
         Ok(has_changed)
     }
 
-    /// Orders the restart of these units. systemd keeps the order that their `After=` asks for.
+    /// Queues a restart of the `together` units. systemd respects their `After=` ordering.
     pub(super) async fn restart_together(&mut self) -> Result<(), String> {
         for name in &self.launcher.config.together {
             let queued = self.systemd.restart(name).await;
@@ -44,7 +46,8 @@ impl UnitSupervisor {
         Ok(())
     }
 
-    /// Waits for the end of these restarts, so that the server gets no users before it. systemd ends every job by itself.
+    /// Waits for the restarts to finish, so that the server gets no traffic before then. Needs no
+    /// timeout, because systemd ends every job by itself.
     pub(super) async fn wait_for_together_restarts(&mut self) -> Result<(), String> {
         for name in self.launcher.config.together.clone() {
             while self.systemd.has_job(&name).await.unwrap_or(true) {

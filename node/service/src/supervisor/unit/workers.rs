@@ -1,7 +1,9 @@
-//! Units of workers. They belong to the group and not to a slot, and run the release of the instance that is in use.
+//! Runs workers as systemd units. Workers belong to the group, not to a slot, and run the release
+//! of the instance that is in use.
 //!
-//! So a release takes no job before it is ready, and green takes none before the switch. A file records the release for which the
-//! restarts were ordered. After a crash before that, the next daemon orders them again.
+//! So a release takes no job before it is ready, and in a blue-green deployment, green takes none
+//! before the switch. A file records the release for which the restarts were queued. If the daemon
+//! crashes before writing it, the next daemon queues them again.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,22 +24,22 @@ use baton_files::access::FileAccess;
 use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically;
 
-/// Name of the file with the release of the workers, in the directory of the first slot.
+/// File in the first slot's directory that records the workers' release.
 pub(crate) const WORKERS_RECORD: &str = "workers";
 
-/// Text of that file after a maintenance has stopped the workers.
+/// Content of the record after maintenance has stopped the workers.
 pub(crate) const HALTED: &str = "halted";
 
-/// Knowledge of one slot about the workers.
+/// What one slot's supervisor knows about the workers.
 #[derive(Default)]
 pub(super) struct WorkerTracker {
-    /// Whether the workers need a restart even if they run the same release.
+    /// Whether the workers must restart even if they already run the right release.
     needs_restart: bool,
     /// Whether no worker of another release is left.
     are_others_gone: bool,
-    /// Id of the start that was seen last, by unit. A quick restart shows only in a new id.
+    /// Last observed invocation id of each unit. A quick restart is visible only as a new id.
     invocations: BTreeMap<String, String>,
-    /// Seat under which the workers with `once` were started.
+    /// Singleton lease under which the `once` workers were started.
     once_lease: Option<SingletonLease>,
 }
 
@@ -48,7 +50,7 @@ impl WorkerTracker {
 }
 
 impl UnitSupervisor {
-    /// Replaces the workers if that is due, and returns their state.
+    /// Replaces the workers if needed, and returns their state.
     pub(super) async fn reconcile_worker_units(
         &mut self,
         launch: &Launch,
@@ -56,7 +58,7 @@ impl UnitSupervisor {
         lease: Option<SingletonLease>,
     ) -> Result<WorkerState, String> {
         let (units, group) = (self.worker_units(launch), self.launcher.group.as_str());
-        // A unit that has restarted with the service must keep running, as a worker must.
+        // The `together` units must keep running too, so watch them like workers.
         let mut watched =
             Vec::from_iter(units.iter().cloned().chain(self.launcher.config.together_units()));
         if !is_in_use {
@@ -71,7 +73,7 @@ impl UnitSupervisor {
         let recorded = std::fs::read_to_string(&record).unwrap_or_default();
         let (is_recorded, once) =
             (recorded == self.workers_record(launch), self.once_units(launch));
-        // An adoption restarts nothing, and the slot gets its link with the first deployment.
+        // Adoption restarts nothing, and the slot gets its link only with the first deployment.
         let is_deployed = || self.launcher.store.current_link(&self.launcher.link()).exists();
         if self.workers.needs_restart || (!is_recorded && is_deployed()) {
             self.replace_workers(launch, &units, &record).await?;
@@ -105,7 +107,8 @@ impl UnitSupervisor {
             .collect()
     }
 
-    /// Starts the workers with `once`, unless one of the previous release still runs, perhaps under another name.
+    /// Starts the `once` workers, unless one from the previous release is still running, possibly
+    /// under another name.
     async fn start_once_workers(
         &mut self,
         units: &[UnitConfig],
@@ -124,7 +127,8 @@ impl UnitSupervisor {
         Ok(())
     }
 
-    /// Returns the text of the record for the service that runs: its release, and the revision of its settings if it has any.
+    /// Returns the record's content for the running service: its release, plus its settings
+    /// revision if it has one.
     fn workers_record(&self, launch: &Launch) -> String {
         match last_start_revision(&self.dir) {
             RevisionId(0) => launch.release.to_string(),
@@ -165,7 +169,8 @@ impl UnitSupervisor {
     }
 
     fn write_drop_ins(&self, launch: &Launch, units: &[UnitConfig]) -> Result<(), String> {
-        // With the group's link, a worker that restarts by itself could run a release that is not ready yet.
+        // Workers use their own link. With the group's link, a worker that restarts by itself could
+        // run a release that is not ready yet.
         let (store, name) =
             (&self.launcher.store, format!("{}{WORKERS_LINK}", self.launcher.group));
         if !units.is_empty() {
@@ -186,8 +191,8 @@ impl UnitSupervisor {
     }
 
     async fn write_workers(&mut self, launch: &Launch, units: &[UnitConfig]) -> Result<(), String> {
-        // The other workers stop with their restart, when systemd has their new files. An older baton wrote none of the lines
-        // that let a job finish.
+        // Stop only the removed workers here. The others stop during their restart, once systemd
+        // has their new unit files, because an older baton wrote no lines that let a job finish.
         for old in self.installed_worker_units().iter().filter(|unit| !units.contains(unit)) {
             self.systemd.request_stop(&old.name).await.map_err(|it| it.to_string())?;
         }
@@ -208,13 +213,15 @@ impl UnitSupervisor {
         Ok(())
     }
 
-    /// Orders the restart of these workers, and only the stop of those with `once`. A worker may take minutes to finish its job.
+    /// Queues a restart of the workers, but only a stop for the `once` workers. Does not wait,
+    /// because a worker may take minutes to finish its job.
     async fn restart_workers(
         &mut self,
         units: &[UnitConfig],
         once: &[UnitConfig],
     ) -> Result<(), SystemdError> {
-        // systemd could start a crashing worker from its new file, and the restart would then interrupt the first job.
+        // Stop crashing workers first. Otherwise systemd could start one from its new unit file,
+        // and the restart would interrupt its first job.
         for unit in units {
             let state = self.systemd.state(&unit.name).await?;
             let has_crashed = self.systemd.restarts(&unit.name).await.is_ok_and(|it| it > 0);
@@ -234,7 +241,8 @@ impl UnitSupervisor {
         Ok(())
     }
 
-    /// Removes the units of all other workers that have stopped. Returns whether none is left.
+    /// Removes the stopped worker units that are not in `units`. Returns whether all of them are
+    /// gone.
     async fn remove_obsolete_workers(
         &mut self,
         units: &[UnitConfig],
@@ -268,7 +276,7 @@ impl UnitSupervisor {
         };
         for UnitConfig { name, .. } in units {
             let role = if self.launcher.config.together.contains(name) { "unit" } else { "worker" };
-            // The order matters: a job that is over has set the state.
+            // Check for a job first: once the job is gone, the state is up to date.
             let ended = match (self.systemd.has_job(name).await?, self.systemd.state(name).await?) {
                 (true, _) | (_, UnitState::Starting) => {
                     state = WorkerState::Replacing;

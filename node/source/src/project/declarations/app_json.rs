@@ -1,4 +1,4 @@
-//! `app.json`, by Heroku's "app.json Schema" and Dokku's "app.json".
+//! Reads `app.json`, following Heroku's "app.json Schema" and Dokku's "app.json".
 
 use serde_json::Value;
 
@@ -10,11 +10,12 @@ use crate::project::files::Project;
 
 const FILE: &str = "app.json";
 
-/// Keys of which a file for these platforms has at least one. Expo and WeChat have files of this name, too.
+/// A file for Heroku or Dokku has at least one of these keys. Expo and WeChat use the same file
+/// name.
 const IDENTIFYING_KEYS: [&str; 7] =
     ["env", "addons", "scripts", "formation", "buildpacks", "healthchecks", "cron"];
 
-/// Keys that describe the application to people, or concern only the platform.
+/// Keys that are only descriptive, or matter only to the platform.
 const IGNORED_KEYS: [&str; 13] = [
     "name",
     "description",
@@ -31,7 +32,7 @@ const IGNORED_KEYS: [&str; 13] = [
     "$schema",
 ];
 
-/// Words in a value that a person is meant to replace, or that holds only on the platform.
+/// Words that mark a value as a placeholder, or as valid only on the platform.
 const PLACEHOLDERS: [&str; 7] =
     ["your", "example", "change", "changeme", "replace", "herokuapp", "localhost"];
 
@@ -59,7 +60,7 @@ pub(super) fn read(project: &Project) -> Option<Declarations> {
     }
     let predeploy = command_args(&key("/scripts/dokku/predeploy"));
     declared.tasks.extend(predeploy.map(|command| ("predeploy".to_owned(), command)));
-    // Heroku runs this script only after the first deployment, and it often fills the database.
+    // Heroku runs this script only after the first deployment, and it often seeds the database.
     let first = key("/scripts/postdeploy");
     declared.unused.extend(command_args(first.get("command").unwrap_or(&first)).map(|command| {
         format!(

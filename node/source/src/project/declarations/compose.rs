@@ -1,4 +1,7 @@
-//! Files of Compose, by the Compose Specification. One of their services is the application.
+//! Reads Compose files, following the Compose Specification.
+//!
+//! One service is picked as the application. Other services with the same image may become its
+//! workers or tasks. The rest are reported as unused.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,13 +21,14 @@ use crate::project::image::{
     DEVELOPMENT_WORDS, PRODUCTION_WORDS, PROXY_NAMES, is_development_server,
 };
 
-/// Files that Compose reads by itself, and those for further purposes.
+/// The files that Compose reads by default, and patterns that also match variants such as
+/// `compose.prod.yml`.
 const DEFAULT_FILES: &str =
     "compose.y*ml docker-compose.y*ml docker/compose.y*ml docker/docker-compose.y*ml";
 const ALL_FILES: &str =
     "compose*ml docker-compose*ml production.yml docker/compose*ml docker/docker-compose*ml";
 
-/// Names of the service that gets the requests, and of one that runs once.
+/// Usual names of the service that serves requests, and of services that run once.
 const WEB_SERVICE_NAMES: [&str; 7] = ["web", "app", "server", "backend", "api", "django", "rails"];
 const TASK_SERVICE_NAMES: [&str; 7] =
     ["migrate", "migration", "migrations", "migrator", "prestart", "release", "init"];
@@ -46,10 +50,9 @@ const WORKER_WORDS: [&str; 13] = [
     "sidekiq",
 ];
 
-/// Endings of the files of SQLite.
 const SQLITE_EXTENSIONS: [&str; 3] = ["db", "sqlite", "sqlite3"];
 
-/// Keys that baton's own units, networks and names replace.
+/// Keys that baton replaces with its own units, networks and names.
 const IGNORED_KEYS: [&str; 15] = [
     "image",
     "container_name",
@@ -76,7 +79,7 @@ pub(super) fn read(project: &Project) -> Option<Declarations> {
     let mut read = Vec::from_iter(name.clone());
     let mut declared = name.map_or_else(Declarations::default, |name| {
         let file = parse(project, &name).and_then(|mut file| {
-            // A file for production may only have what differs.
+            // A production file may contain only overrides for the default file.
             let services = file.get("services").and_then(Value::as_object);
             let is_override = services
                 .into_iter()
@@ -97,7 +100,7 @@ pub(super) fn read(project: &Project) -> Option<Declarations> {
     Some(declared)
 }
 
-/// Adds the keys of `base` that a file lacks.
+/// Recursively adds the keys of `base` that `file` does not have.
 fn merge_base(file: &mut Value, base: Value) {
     let Value::Object(object) = file else { return };
     for (key, value) in entries(base) {
@@ -118,7 +121,8 @@ fn interpolate(value: &mut Value) {
     }
 }
 
-/// Leaves the variables without a default in a command to a shell in the container, and returns their names.
+/// Rewrites a command so that the container's shell expands the variables that have no default.
+/// Returns their names.
 fn defer_variables(command: &mut Value) -> Vec<String> {
     let Ok(variable) = Regex::new(r"\$\$|\$(\w+)|\$\{(\w+)(?::?\?[^}]*)?\}") else {
         return Vec::new();
@@ -165,7 +169,7 @@ fn take_mounts(service: &mut Value) -> Vec<String> {
     items(take(service, "/volumes")).into_iter().map(mount).collect()
 }
 
-/// Takes out the keys that [`read_build`] has read.
+/// Removes the keys that [`read_build`] reads, so that they are not reported as unused.
 fn take_build(service: &mut Value) {
     for path in ["/build/context", "/build/dockerfile", "/build/target", "/build/args"] {
         take(service, path);
@@ -184,7 +188,7 @@ fn read_build(directory: &str, service: &Value) -> Option<DeclaredBuild> {
     Some(DeclaredBuild { dockerfile, context: Some(context), target: key("target"), args })
 }
 
-/// Returns whether a service is meant to keep running. Others fill a database, or run tests.
+/// Distinguishes a worker from a service that seeds a database or runs tests.
 fn is_long_running(name: &str, service: &Value, command: &[String]) -> bool {
     match service.get("restart").and_then(text).as_deref() {
         Some("always" | "unless-stopped") => true,
@@ -193,7 +197,8 @@ fn is_long_running(name: &str, service: &Value, command: &[String]) -> bool {
     }
 }
 
-/// Returns whether a command has one of these hosts with a port, as in `db:5432` and `/dev/tcp/db/5432`.
+/// Returns whether a command mentions one of `hosts` with a port, as in `db:5432` or
+/// `/dev/tcp/db/5432`.
 fn mentions_host(command: &[String], hosts: &[&str]) -> bool {
     let line = command.join(" ");
     let words = Vec::from_iter(line.split([' ', ':', '/', '@', ';', '=']));
@@ -240,11 +245,11 @@ fn read_services(project: &Project, name: &str, mut file: Value) -> Declarations
         |service: &Value| read_build(directory, service).map(|it| (it.dockerfile, it.target));
     let (main_recipe, main_image) =
         main.as_ref().map(|(_, it)| (recipe(it), image(it))).unwrap_or_default();
-    // A service with a profile starts only on demand, unless the application has one, too.
+    // A service with a profile starts only on demand, unless the application has a profile too.
     let has_profiles = main.as_ref().is_some_and(|(_, it)| it.get("profiles").is_some());
     main.into_iter()
         .for_each(|(name, service)| declared.add_application(project, directory, &name, service));
-    // Here, no other container has the name of a service.
+    // Under baton, the names of other Compose services do not resolve as hosts.
     let hosts =
         Vec::from_iter(services.iter().filter(|it| is_backing(it)).map(|(name, _)| name.as_str()));
     if let Some(command) = declared.web.take_if(|it| mentions_host(it, &hosts)) {
@@ -351,7 +356,8 @@ impl Declarations {
         self.report_unused_keys(&service, &IGNORED_KEYS, &location);
     }
 
-    /// Adds the volumes and the variables of a worker or a task. All containers of a group share their volumes.
+    /// Adds the volumes and the variables of a worker or a task. All containers of a group share
+    /// their volumes.
     fn add_companion(
         &mut self,
         project: &Project,
@@ -386,7 +392,8 @@ impl Declarations {
         );
     }
 
-    /// Adds `SOURCE:PATH:MODE` to the volumes, or names it if the service keeps no data there.
+    /// Adds a mount (`SOURCE:PATH:MODE`) to the volumes, or reports it as unused if it holds no
+    /// data.
     pub(super) fn add_mount(&mut self, project: &Project, directory: &str, mount: &str) {
         let mut parts = mount.split(':');
         let (first, second, mode) =
@@ -416,7 +423,7 @@ impl Declarations {
         }
     }
 
-    /// Names a further container, with its image or its command.
+    /// Reports another container as unused, with its image or its command.
     pub(super) fn report_unused_service(&mut self, kind: &str, name: &str, service: &Value) {
         let detail = service
             .get("image")

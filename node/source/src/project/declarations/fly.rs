@@ -1,4 +1,4 @@
-//! `fly.toml`, by Fly.io's "App configuration".
+//! Reads `fly.toml`, following Fly.io's "App configuration".
 
 use super::{
     Declarations, DeclaredBuild, command_args, entries, items, join_paths, parse, take, text,
@@ -8,7 +8,7 @@ use crate::project::files::Project;
 
 const FILE: &str = "fly.toml";
 
-/// Keys about the machines of that platform.
+/// Keys that concern only Fly.io's machines.
 const IGNORED_KEYS: [&str; 9] = [
     "app",
     "primary_region",

@@ -1,4 +1,4 @@
-//! Kamal's `config/deploy.yml`, by its "Configuration", for versions 1 and 2.
+//! Reads Kamal's `config/deploy.yml`, following the "Configuration" reference of Kamal 1 and 2.
 
 use super::{
     Declarations, DeclaredBuild, command_args, entries, items, join_paths, parse, take, text,
@@ -9,7 +9,7 @@ use baton_base::collect::CollectTree as _;
 
 const FILE: &str = "config/deploy.yml";
 
-/// Keys about Kamal's own servers, registry and commands.
+/// Keys that concern only Kamal's servers, registry and commands.
 const IGNORED_KEYS: [&str; 10] = [
     "service",
     "image",
@@ -29,7 +29,7 @@ pub(super) fn read(project: &Project) -> Option<Declarations> {
         Ok(file) => (Declarations::new(FILE), file),
         Err(unread) => return Some(*unread),
     };
-    // Other tools have a file of this name, too.
+    // Other tools use the same file name, so require Kamal's key `service`.
     file.get("service")?;
     let mut key = |path| take(&mut file, path);
     let mut path = |name| text(&key(name)).and_then(|it| join_paths("", &it));

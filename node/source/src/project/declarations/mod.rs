@@ -1,5 +1,8 @@
-//! Files in which a project tells other tools how it runs in production. Each reader takes the keys that it knows out of its file, and names
-//! the rest.
+//! Reads the files in which a project tells other tools how it runs in production: `fly.toml`,
+//! Kamal, Compose, Procfile and `app.json`.
+//!
+//! Each reader removes the keys that it understands from the parsed file, and reports the remaining
+//! keys as unused.
 
 mod app_json;
 mod compose;
@@ -17,10 +20,10 @@ use serde_json::Value;
 use super::files::Project;
 pub(super) use secrets::{holds_secret, is_secret_name, mask_passwords};
 
-/// Files of platforms that have no reader.
+/// Files of platforms that baton cannot read. They are only reported.
 const OTHER_PLATFORMS: &str = "render.yaml railway.toml railway.json heroku.yml app.yaml nixpacks.toml captain-definition k8s kubernetes helm chart";
 
-/// Programs that serve an application, and are not a part of it.
+/// Databases, caches and queues that an application uses, but that are not part of it.
 pub(super) const BACKING_SERVICES: [&str; 12] = [
     "postgres",
     "postgresql",
@@ -36,47 +39,47 @@ pub(super) const BACKING_SERVICES: [&str; 12] = [
     "elasticsearch",
 ];
 
-/// Words in the name of a file that lists the names of variables.
+/// Words that mark a file as a template, as in `.env.example`.
 const TEMPLATE_WORDS: [&str; 4] = ["example", "sample", "template", "dist"];
 
-/// Characters of a command that a message quotes.
+/// A command in a message is shortened to this length.
 const QUOTE_LEN_MAX: usize = 70;
 
-/// Declarations of one file.
+/// What one file declares.
 #[derive(Debug, Default)]
 pub(super) struct Declarations {
     pub file: String,
-    /// Whether the file describes a developer's machine.
+    /// Whether the file describes a development environment.
     pub is_for_development: bool,
     pub build: Option<DeclaredBuild>,
     /// Ports of the service, the likeliest first.
     pub ports: Vec<u16>,
     /// Path of the health check.
     pub probe: Option<String>,
-    /// Paths in the container that outlast it.
+    /// Container paths whose data outlives the container.
     pub volumes: Vec<String>,
-    /// Paths with data that no volume of baton can be: single files, and names with unusual characters.
+    /// Data paths that baton cannot mount as volumes: single files, and names with unusual
+    /// characters.
     pub unsupported_volumes: Vec<String>,
     pub workers: BTreeMap<String, Vec<String>>,
-    /// Variables in which a worker differs from the service.
+    /// For each worker, the variables that differ from those of the service.
     pub worker_env: BTreeMap<String, BTreeMap<String, String>>,
     /// Commands that run before a release starts.
     pub tasks: BTreeMap<String, Vec<String>>,
-    /// Command of the process that gets the requests.
+    /// Command of the process that serves requests.
     pub web: Option<Vec<String>>,
-    /// Variables of the service, with the values that the file has.
+    /// Variables of the service, with their values if the file has them.
     pub env: BTreeMap<String, Option<String>>,
-    /// Values that hold wherever the application runs, also without a container.
+    /// Variable values that apply with or without a container.
     pub settings: BTreeMap<String, String>,
-    /// Variables that are to get a random value.
+    /// Variables that need a randomly generated value.
     pub random_variables: BTreeSet<String>,
-    /// Whether the commands need no container.
     pub runs_without_container: bool,
-    /// Things that baton has no use for.
+    /// Descriptions of the declarations that baton does not use.
     pub unused: Vec<String>,
 }
 
-/// Build of an image. The paths begin at the top of the project, which is the empty path.
+/// How to build an image. Paths are relative to the project root, which is the empty path.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DeclaredBuild {
     pub dockerfile: String,
@@ -85,7 +88,7 @@ pub(super) struct DeclaredBuild {
     pub args: BTreeMap<String, Option<String>>,
 }
 
-/// Returns what the files of a project declare. Of two that disagree, the first counts.
+/// Reads all declarations of a project. Where two files disagree, the earlier one wins.
 pub(super) fn read_all(project: &Project) -> Vec<Declarations> {
     let names = Declarations {
         env: example_variable_names(project).into_iter().map(|it| (it, None)).collect_map(),
@@ -109,13 +112,13 @@ pub(super) fn read_all(project: &Project) -> Vec<Declarations> {
     .collect()
 }
 
-/// Parses a file of JSON, TOML or YAML. The error is the declaration of a file that cannot be read.
+/// Parses a JSON, TOML or YAML file. On failure, returns declarations that only report the error.
 fn parse(project: &Project, file: &str) -> Result<Value, Box<Declarations>> {
     let parsed = project.read_whole(file).and_then(|text| match file.rsplit('.').next() {
         Some("json") => serde_json::from_str(&text).map_err(|it| it.to_string()),
         Some("toml") => toml::from_str(&text).map_err(|it| it.message().to_owned()),
         _ => {
-            // Kamal runs its file through ERB.
+            // Remove ERB tags, because Kamal's file is an ERB template.
             let ruby = Regex::new(r"(?s)<%.*?%>").map_err(|it| it.to_string())?;
             serde_saphyr::from_str(&ruby.replace_all(&text, "")).map_err(|it| it.to_string())
         }
@@ -129,7 +132,7 @@ fn parse(project: &Project, file: &str) -> Result<Value, Box<Declarations>> {
     })
 }
 
-/// Takes the value at a path such as `/deploy/release_command` out of a file.
+/// Removes and returns the value at a JSON pointer such as `/deploy/release_command`.
 fn take(file: &mut Value, path: &str) -> Value {
     file.pointer_mut(path).map(Value::take).unwrap_or_default()
 }
@@ -171,7 +174,7 @@ fn variables(value: Value) -> BTreeMap<String, Option<String>> {
     }
 }
 
-/// Returns the words of a command. A line that needs a shell gets one.
+/// Splits a command into arguments. Wraps it in `sh -c` if it needs a shell.
 pub(super) fn command_args(value: &Value) -> Option<Vec<String>> {
     let args = match value {
         Value::Array(all) => all.iter().filter_map(text).collect(),
@@ -190,7 +193,7 @@ pub(super) fn command_args(value: &Value) -> Option<Vec<String>> {
     Some(args).filter(|parts| parts.first().is_some_and(|it| !it.is_empty()))
 }
 
-/// Returns a command for a message.
+/// Formats a command for a message: shortened, and with passwords masked.
 pub(super) fn quote_command(args: &[String]) -> String {
     format!(
         "`{}`",
@@ -201,13 +204,13 @@ pub(super) fn quote_command(args: &[String]) -> String {
     )
 }
 
-/// Returns whether a text has any of these words, in any case.
+/// Returns whether a text contains any of `words` as a whole word, ignoring case.
 pub(super) fn has_word(text: &str, words: &[&str]) -> bool {
     text.split(|it: char| !it.is_ascii_alphanumeric())
         .any(|part| words.iter().any(|it| part.eq_ignore_ascii_case(it)))
 }
 
-/// Returns the port and the path of the address on this machine that a health check asks for.
+/// Extracts the port and the path of the localhost URL that a health check command requests.
 pub(super) fn parse_health_check(check: &str) -> Option<(Option<u16>, String)> {
     let address =
         Regex::new(r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1\])(?::(\d*))?(/[\w./?=&-]*)?")
@@ -221,7 +224,7 @@ pub(super) fn parse_health_check(check: &str) -> Option<(Option<u16>, String)> {
     ))
 }
 
-/// Joins two paths of a project. Returns `None` if the result leads out of it.
+/// Joins and normalizes two project paths. Returns `None` if the result is outside the project.
 pub(super) fn join_paths(directory: &str, path: &str) -> Option<String> {
     let mut parts = Vec::new();
     for part in directory.split('/').chain(path.split('/')) {
@@ -239,7 +242,8 @@ impl Declarations {
         Self { file: file.to_owned(), ..Self::default() }
     }
 
-    /// Names the keys that are left in a table, apart from those that concern only the other tool.
+    /// Reports the keys that remain in `table` as unused, except for the `foreign` ones, which
+    /// matter only to the other tool.
     fn report_unused_keys(&mut self, table: &Value, foreign: &[&str], location: &str) {
         fn has_content(value: &Value) -> bool {
             match value {
@@ -263,7 +267,7 @@ impl Declarations {
         self.unused.extend((!keys.is_empty()).then(|| format!("{} {location}", keys.join(", "))));
     }
 
-    /// Adds a process by its name.
+    /// Classifies a process by its name: the web command, a release task, a worker, or unused.
     fn add_process(&mut self, name: &str, command: Vec<String>) {
         match name {
             "web" | "app" => self.web = Some(command),
@@ -282,7 +286,7 @@ impl Declarations {
     }
 }
 
-/// A Procfile is no YAML: all text after the first colon is the command.
+/// A Procfile is not YAML: everything after the first colon is the command.
 fn procfile(project: &Project) -> Option<Declarations> {
     let mut declared = Declarations::new(project.find("Procfile").first()?);
     declared.runs_without_container = true;
@@ -299,7 +303,8 @@ fn procfile(project: &Project) -> Option<Declarations> {
     Some(declared)
 }
 
-/// Returns the names in files such as `.env.example`. Their values are made up, and often no valid syntax.
+/// Returns the variable names in files such as `.env.example`. Skips the values, which are made up
+/// and often syntactically invalid.
 fn example_variable_names(project: &Project) -> BTreeSet<String> {
     let files = project
         .0

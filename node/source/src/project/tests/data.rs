@@ -1,4 +1,4 @@
-//! Tests of where a proposal keeps data, and of the secrets that it must not repeat.
+//! Tests of which paths a proposal persists, and of the secrets that it must not reveal.
 
 use super::*;
 
@@ -6,7 +6,7 @@ const NODE: (&str, &str) = ("package.json", r#"{"scripts": {"start": "node a.js"
 const IMAGE: (&str, &str) =
     ("Dockerfile", "FROM node:22\nWORKDIR /app\nCOPY . .\nEXPOSE 3000\nCMD node a.js\n");
 
-/// Returns the command that creates the group, the findings, and the file.
+/// Returns the command that creates the group, the notes, and the text of `baton.toml`.
 fn outputs(files: &[(&str, &str)]) -> [String; 3] {
     let proposal = propose_for(files).0;
     let setup = setup(&proposal);
@@ -93,7 +93,7 @@ fn flask_package_is_not_mistaken_for_its_log_volume() {
     assert!(file.contains("\"wsgi:app\"") && !create.contains("--persist"), "{create}\n{file}");
 }
 
-/// Returns the command that creates the group, and the findings, for a project whose files git tracks.
+/// Returns the command that creates the group, and the notes, for a project whose files git tracks.
 fn outputs_in_git(files: &[(&str, &str)]) -> [String; 2] {
     let (_root, directory) = project(files);
     for arguments in [["init", "--quiet"], ["add", "--all"]] {

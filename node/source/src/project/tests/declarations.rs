@@ -1,4 +1,5 @@
-//! Tests of proposals from what a project declares.
+//! Tests of proposals that are based on a Dockerfile, a Procfile, or the files of Compose, Fly.io,
+//! Kamal and Heroku.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Tests of the versions of runtimes, of workspaces, and of builds for production.
+//! Tests of runtime versions, workspaces and production builds.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Tests of the commands that are printed for a mesh.
+//! Tests of the setup commands that `baton new` suggests for a given mesh.
 
 use serde_json::json;
 
@@ -7,7 +7,8 @@ use super::*;
 const NODE: [(&str, &str); 2] =
     [("package.json", r#"{"scripts": {"start": "node a.js"}}"#), ("a.js", "app.listen(PORT)")];
 
-/// Returns a mesh of `web1`, `web2` and the witness `lb1`, with groups that have a name, a service and a port.
+/// Returns a mesh of `web1`, `web2` and the witness `lb1`, with groups that have a name, a service
+/// and a port.
 fn mesh(groups: &[(&str, &str, u16)]) -> setup::MeshOverview {
     let rights = baton_mesh::trust::certificate::ServerRights::all();
     let nodes = [("web1", "member"), ("lb1", "witness"), ("web2", "member")].map(|(name, role)| {

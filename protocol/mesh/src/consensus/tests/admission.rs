@@ -50,7 +50,8 @@ fn messages_with_a_forged_sender_or_wrong_recipient_are_dropped() {
 fn peer_cannot_encode_a_proposal() {
     let mut bytes = codec::encode(&high_term_heartbeat(VoterId(1), VoterId(2)));
     let known = (0..=250u8).filter(|kind| {
-        // The kind of the body is the second-to-last byte. From 251 on, numbers take more than one byte.
+        // The kind of the body is the second-to-last byte. From 251 on, numbers take more than one
+        // byte.
         let at = bytes.len() - 2;
         bytes[at] = *kind;
         let padded = [&bytes[..], &[0; 128]].concat();
@@ -58,7 +59,8 @@ fn peer_cannot_encode_a_proposal() {
             .any(|end| codec::decode::<VoterMessage>(&padded[..end]).is_ok())
     });
     let known: Vec<u8> = known.collect();
-    // Append and its two answers, votes, heartbeats, snapshots and "timeout now", but no proposal.
+    // Append and its two responses, votes, heartbeats, snapshots and "timeout now", but no
+    // proposal.
     assert!(known.iter().all(|kind| *kind <= 9), "{known:?}");
 }
 
@@ -142,7 +144,7 @@ fn raft_rs_panic_stops_only_that_voter() {
     world.commit(3);
 }
 
-/// Voters know a learner, because it is about to become one of them.
+/// Voters accept messages from a learner, because it is about to become a voter.
 #[test]
 fn learner_cannot_crash_voters_with_an_impossible_term_or_commit_index() {
     for (term, commit) in [(u64::MAX, 0), (0, 1_000_000), (2, 1_000_000)] {

@@ -10,7 +10,7 @@ use crate::trust::key::SecretKey;
 use baton_base::codec;
 use baton_base::id::{ChunkHash, LogIndex, NodeId, Term, VoterId};
 
-/// Number of the variant in which a node sends the messages of its voter.
+/// Index of the enum variant in which a node wraps the messages of its voter.
 const VOTER_VARIANT: u32 = 5;
 
 fn node() -> NodeId {

@@ -1,4 +1,5 @@
-//! Random runs with all faults at once: loss, delay, crashes, partitions, broken streams, replacements.
+//! Random runs with all faults at once: loss, delay, crashes, partitions, broken streams,
+//! replacements.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -8,7 +9,7 @@ use baton_base::id::VoterId;
 
 const SEEDS: u64 = 500;
 
-/// Runs several rounds of faults, then a calm phase in which all voters must converge.
+/// Runs several rounds of faults, then a phase without faults in which all voters must converge.
 fn run_with_faults(seed: u64, confirms_early: bool) -> RunStats {
     let mut world = World::with_voters(seed, 3, NO_FAULTS);
     world.faults = Faults {
@@ -28,7 +29,7 @@ fn run_with_faults(seed: u64, confirms_early: bool) -> RunStats {
     RunStats::from_world(&world)
 }
 
-/// Events counted in the runs, to notice when the faults no longer have any effect.
+/// Events counted in the runs, to detect faults that have stopped having any effect.
 #[derive(Debug, Default)]
 struct RunStats {
     commits: usize,
@@ -154,7 +155,8 @@ fn committed_entries_never_differ_and_are_never_lost() {
         let Ok(run) = run else { panic!("seed {seed} fails") };
         stats.add(&run);
     }
-    // These bounds are far below the real counts. They only notice when the faults lose their effect.
+    // These bounds are far below the real counts. They only notice when the faults lose their
+    // effect.
     let rough = stats.commits > 5_000 && stats.overwritten > 20 && stats.terms > 1_000;
     assert!(rough && stats.joint > 50 && stats.installs > 500, "{stats:?}");
 }

@@ -1,4 +1,4 @@
-//! Scenarios that an operator would notice, one per test.
+//! Consensus scenarios, one per test: elections, membership changes, snapshots and crashes.
 
 use super::super::message::MessageBody;
 use super::super::*;

@@ -1,5 +1,5 @@
-//! Simulated voters: one event queue, virtual time, a network that loses and delays messages, and disks that lose
-//! unsynced writes in a crash. Every output is checked.
+//! Simulated voters: one event queue, virtual time, a network that loses and delays messages, and
+//! disks that lose unsynced writes in a crash. Every output is checked.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,7 +21,7 @@ pub struct Faults {
     pub sync: u64,
     /// Failed snapshot fetches, in percent.
     pub fetch_loss: u64,
-    /// Deliberate mistake: batches are confirmed before they are synced.
+    /// Deliberate bug: batches are confirmed before they are synced.
     pub confirms_early: bool,
 }
 
@@ -81,7 +81,7 @@ pub struct World {
     sequence: u64,
     /// Directed pairs of nodes whose messages are lost.
     pub cut: BTreeSet<(NodeId, NodeId)>,
-    /// Committed entries, as first handed out by any voter, and the state after each.
+    /// Committed entries, as first delivered by any voter, and the state after each.
     pub history: BTreeMap<u64, (CommittedEntry, LogDigest)>,
     pub leaders: BTreeMap<Term, VoterId>,
     /// Index of each committed proposal, by handle.
@@ -89,7 +89,7 @@ pub struct World {
     pub rejected: BTreeMap<u64, ProposalRejection>,
     pub rejected_changes: Vec<VoterChangeError>,
     pub installs: u64,
-    /// Number of snapshot requests that will get no answer.
+    /// Number of snapshot requests that will get no response.
     pub unanswered: u32,
     /// Messages sent by each voter.
     pub sent: BTreeMap<VoterId, u64>,
@@ -494,7 +494,7 @@ impl World {
         }
     }
 
-    /// Ends a removed voter, as its node would.
+    /// Shuts down a removed voter, as its node would.
     pub fn retire(&mut self, id: VoterId) {
         let host = self.hosts.get_mut(&id).unwrap();
         host.removed_voter = host.voter.take().map(Voter::into_removed);

@@ -120,7 +120,7 @@ fn log_head_reaches_all_nodes_and_is_not_echoed() {
     assert_eq!(net.hosts[0].sent["head"], 19);
 }
 
-/// The leader itself sends them the entries.
+/// A new index is not urgent, because the leader itself sends the entries to its neighbors.
 #[test]
 fn new_log_index_is_sent_only_with_digests() {
     let mut net = Net::linked(2, 4);
@@ -231,7 +231,8 @@ fn new_node_gets_a_header_seconds_after_first_rejecting_it() {
     assert!(net.run_until_all_have(1, 10 * SECOND).is_some());
 }
 
-/// All nodes keep the same headers, in whatever order they came, and nobody is sent what it has dropped.
+/// All nodes keep the same headers regardless of arrival order, and no node is sent a header that
+/// it has evicted.
 #[test]
 fn all_nodes_keep_the_newest_releases_when_over_the_limit() {
     let mut net = Net::linked(4, 11);

@@ -1,4 +1,4 @@
-//! Simulated network of gossips alone, with delays and losses.
+//! Simulated network of gossip state machines, with delays and message loss.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};

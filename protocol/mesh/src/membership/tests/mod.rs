@@ -1,4 +1,4 @@
-//! Tests of memberships that are connected by a simulated network.
+//! Tests of membership in a simulated network.
 
 mod net;
 
@@ -53,7 +53,7 @@ fn nodes_of_a_large_mesh_have_about_thirty_neighbors_for_any_zone_count() {
     }
 }
 
-/// The meshes are so small that the same nodes are next to each other on several circles.
+/// The meshes are so small that the same nodes are next to each other on several rings.
 #[test]
 fn mesh_just_above_the_full_mesh_limit_keeps_the_neighbor_minimum() {
     for (count, zones) in [(65, 1), (65, 3), (66, 30), (70, 2), (80, 1), (100, 5)] {
@@ -66,7 +66,8 @@ fn mesh_just_above_the_full_mesh_limit_keeps_the_neighbor_minimum() {
     }
 }
 
-/// All nodes are connected to the leader. If it were near to all, it would have to pass everything on to all of them.
+/// All nodes are connected to the leader. If it were near to all, it would have to pass everything
+/// on to all of them.
 #[test]
 fn leader_has_no_extra_neighbors_and_both_ends_agree() {
     for (count, zones) in [(65, 1), (66, 30), (70, 2), (100, 3)] {
@@ -204,7 +205,8 @@ fn mesh_stays_connected_after_losing_a_third_of_its_nodes() {
     }
 }
 
-/// A node that is down for long is dialed now and then, and is back in the mesh soon after it is up.
+/// A node that is down for long is dialed now and then, and is back in the mesh soon after it is
+/// up.
 #[test]
 fn dead_node_is_dialed_rarely_but_indefinitely() {
     let mut net = Net::started(&roster(20, 3), 6);
@@ -251,7 +253,7 @@ fn one_bootstrap_address_is_enough_to_join() {
     assert_eq!((net.duplicate_dials, net.hosts[19].self_dials), (0, 1));
 }
 
-/// Two candidates that found only each other must go on dialing.
+/// Two joining nodes that found only each other must keep dialing.
 #[test]
 fn joining_node_keeps_dialing_all_bootstrap_addresses() {
     let mut net = Net::new(3, 9);

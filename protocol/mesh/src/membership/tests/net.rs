@@ -1,4 +1,5 @@
-//! Simulated network of memberships alone: it dials, connects, admits and carries heartbeats.
+//! Simulated network of membership state machines. It dials, connects, admits, and delivers
+//! heartbeats.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -292,7 +293,8 @@ impl Net {
         self.hosts.iter().map(|host| host.dials).sum()
     }
 
-    /// Returns whether the hosts for which `include` holds are all connected, directly or through each other.
+    /// Returns whether the hosts that `include` selects are all connected, directly or through each
+    /// other.
     pub(super) fn is_connected(&self, include: impl Fn(usize) -> bool) -> bool {
         let all: BTreeSet<_> = (0..self.hosts.len()).filter(|at| include(*at)).collect();
         let mut reached: BTreeSet<usize> = all.first().copied().into_iter().collect();

@@ -1,4 +1,4 @@
-//! Unit tests of the swarm: hostile messages, limits, and the cost of an event.
+//! Unit tests of a single swarm: hostile messages, limits, and priorities.
 
 use crate::membership::FULL_MESH_MAX;
 use std::collections::BTreeSet;
@@ -237,7 +237,7 @@ fn corrupt_chunk_is_requested_from_another_neighbor() {
     assert_eq!(asked(&mut swarm), vec![id(2)]);
 }
 
-/// The release manager wants an object anew when nothing has arrived.
+/// The release manager removes and re-adds an object when nothing has arrived.
 #[test]
 fn penalty_survives_removing_and_re_adding_the_object() {
     let mut swarm = swarm();
@@ -285,7 +285,7 @@ fn corrupt_chunk_cancels_the_other_requests_to_its_sender() {
     assert_eq!(canceled.collect::<BTreeSet<_>>(), asked.into_iter().collect());
 }
 
-/// The neighbor may have ignored the credit that it was told before.
+/// The neighbor may have ignored the credit that it was sent before.
 #[test]
 fn large_mesh_resends_the_credit_with_an_interest_response() {
     let mut swarm = swarm();

@@ -1,5 +1,7 @@
-//! Simulated network. Bulk flows share the links fairly (max-min), as a fluid; control messages take the
-//! latency. Nodes run the real state machine. The same seed gives the same trace.
+//! Simulated network of real swarm state machines.
+//!
+//! Chunk transfers are modeled as fluid flows that share the links with max-min fairness. Control
+//! messages only take the latency. The same seed gives the same trace.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -160,12 +162,12 @@ impl SwarmTestNetwork {
         network
     }
 
-    /// Sets the limits of all nodes, before they want anything.
+    /// Sets the bandwidth limits of all nodes. Call it before any node wants an object.
     pub fn set_bandwidth(&mut self, bandwidth: Bandwidth) {
         self.nodes.iter_mut().for_each(|node| node.swarm.bandwidth = bandwidth);
     }
 
-    /// Returns the copies that have gone from any zone to any other.
+    /// Returns how many copies of the object have crossed between zones.
     pub fn copies_between_zones(&self) -> f64 {
         self.nodes.iter().map(|node| node.cross_zone_bytes).sum::<u64>() as f64
             / self.bytes() as f64
@@ -175,7 +177,8 @@ impl SwarmTestNetwork {
         self.chunks.iter().map(|chunk| u64::from(chunk.len)).sum()
     }
 
-    /// Returns the lower bound max{F/u_s, F/d, N F/(u_s + sum of u_i)}, in seconds (Kumar and Ross, 2006).
+    /// Returns the lower bound max{F/u_s, F/d, N F/(u_s + sum of u_i)}, in seconds (Kumar and Ross,
+    /// 2006).
     pub fn lower_bound(&self, receivers: &[usize]) -> f64 {
         let (f, seed) = (self.bytes() as f64, self.nodes[0].up);
         let slowest = receivers.iter().map(|&node| self.nodes[node].down).fold(f64::MAX, f64::min);
@@ -327,7 +330,8 @@ impl SwarmTestNetwork {
         }
     }
 
-    /// Computes max-min fair rates: the tightest link gives each of its flows an equal part, and so on.
+    /// Computes max-min fair rates: the tightest link gives each of its flows an equal part, and so
+    /// on.
     fn assign_rates(&mut self) {
         let nodes = self.nodes.len();
         let room =

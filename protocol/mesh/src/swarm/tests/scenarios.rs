@@ -1,4 +1,5 @@
-//! Tests of what a user would notice: duration, cost, and whether every node finishes.
+//! End-to-end tests of the swarm in a simulated network: duration, bytes sent, and whether every
+//! node finishes.
 
 use core::time::Duration;
 
@@ -21,7 +22,8 @@ fn started(
     (network, receivers)
 }
 
-/// Prints a report. Returns the time of the last node over the bound, and the origin's bytes over the object's.
+/// Prints a report. Returns two ratios: the finish time of the last node to `bound`, and the bytes
+/// that the origin sent to the object's size.
 fn report(name: &str, network: &SwarmTestNetwork, receivers: &[usize], bound: f64) -> (f64, f64) {
     let (last, bytes) = (network.last_finish_time(receivers), network.bytes() as f64);
     let origin = network.nodes[0].sent as f64 / bytes;
@@ -50,7 +52,8 @@ fn twenty_equal_receivers_finish_close_to_the_bound() {
     }
 }
 
-/// The first chunks of the origin arrive before its first message. They must be announced to it all the same.
+/// The first chunks from the origin arrive before its first message. They must still be
+/// acknowledged.
 #[test]
 fn an_origin_sends_nothing_more_once_everybody_has_everything() {
     let mut network = SwarmTestNetwork::new(4, 64, LATENCY, 5);
@@ -64,7 +67,7 @@ fn an_origin_sends_nothing_more_once_everybody_has_everything() {
     assert_eq!(network.nodes[0].sent - before, 0, "bytes that nobody lacks");
 }
 
-/// Creates an origin, and receivers that lack no more than 40 chunks in the middle.
+/// Creates an origin, and receivers that are missing only 40 chunks in the middle.
 fn nearly_up_to_date(nodes: usize, receivers: &[usize], seed: u64) -> SwarmTestNetwork {
     let mut network = SwarmTestNetwork::new(nodes, 1_700, LATENCY, seed);
     network.seed(0);
@@ -78,8 +81,8 @@ fn missing_the_middle() -> Bitmap {
     have
 }
 
-/// Few events occur in such a transfer. Each must advance the first pass to the next missing chunk, however
-/// many chunks lie between.
+/// Few events occur in such a transfer. Each must advance the first pass to the next missing chunk,
+/// however many chunks lie between.
 #[test]
 fn small_change_in_a_large_release_arrives_without_delay() {
     let mut network = nearly_up_to_date(3, &[1, 2], 8);
@@ -88,8 +91,8 @@ fn small_change_in_a_large_release_arrives_without_delay() {
     assert!(network.nodes[0].sent < 50 * 131_072, "{}", network.nodes[0].sent);
 }
 
-/// Few nodes have the chunks at first. Nodes that join meanwhile must wait for a busy one of these instead of
-/// all turning to the origin.
+/// Few nodes have the chunks at first. Nodes that join meanwhile must wait for a busy one of these
+/// instead of all turning to the origin.
 #[test]
 fn early_joiners_wait_for_busy_peers_instead_of_the_origin() {
     let all: Vec<usize> = (1..21).collect();
@@ -101,8 +104,8 @@ fn early_joiners_wait_for_busy_peers_instead_of_the_origin() {
     assert!(sent < lacked * 5 / 4, "{sent} of {lacked} that each lacked");
 }
 
-/// Nodes join one after the other, once they know what they can reuse of the last release. The origin answers
-/// each of them first, as it has nothing else to do.
+/// Nodes join one after the other, once they know what they can reuse from the last release. The
+/// origin is the first to respond to each of them, because it is idle.
 #[test]
 fn origin_that_responds_first_gets_no_requests_for_available_chunks() {
     let all: Vec<usize> = (1..21).collect();
@@ -117,7 +120,8 @@ fn origin_that_responds_first_gets_no_requests_for_available_chunks() {
     assert!(sent < lacked * 11 / 10, "{sent} of {lacked} that each lacked");
 }
 
-/// The only node that has the object must be asked soon, even if other neighbors know nothing of it.
+/// The only node that has the object must get requests soon, even if other neighbors do not know
+/// the object.
 #[test]
 fn origin_gets_requests_although_other_neighbors_never_respond() {
     let mut network = nearly_up_to_date(5, &[1], 8);
@@ -128,7 +132,8 @@ fn origin_gets_requests_although_other_neighbors_never_respond() {
     assert!(network.run(6.0, |it| it.finished(&[2])));
 }
 
-/// The new node lacks most of the object. The others must not wait until it has that.
+/// The new node is missing most of the object. The other nodes must not wait until it has caught
+/// up.
 #[test]
 fn slow_new_node_does_not_delay_nearly_complete_nodes() {
     for (name, down, deaf) in [("slow", RATE / 200.0, 0), ("deaf", RATE, 1_000)] {
@@ -136,7 +141,7 @@ fn slow_new_node_does_not_delay_nearly_complete_nodes() {
         network.nodes[4].down = down;
         network.nodes[4].deaf_until = Instant::from_micros(deaf * 1_000_000);
         network.want(4);
-        // Chunks that it was sent before it was known to be slow wait 10 s for their receipt.
+        // Chunks that were sent to the node before it was known to be slow wait 10 s for their ack.
         assert!(network.run(12.0, |it| it.finished(&[1, 2, 3])), "{name}");
     }
 }
@@ -163,7 +168,7 @@ fn slow_receiver_does_not_delay_the_others() {
     assert!(ratio <= 1.3, "{ratio}");
 }
 
-/// The origin shows nobody its chunks until the last one is confirmed.
+/// The origin hides its chunks until the last one is acknowledged.
 #[test]
 fn unacknowledged_last_chunk_soon_goes_to_another_receiver() {
     for nodes in [3, 5, 21] {
@@ -404,7 +409,8 @@ fn each_bandwidth_limit_is_respected_and_fully_used() {
     }
 }
 
-/// The work `twenty` of the benchmark `distribution`, whose result `docs/measurements.md` compares with this one.
+/// Simulates the workload `twenty` of the benchmark `distribution`. `docs/measurements.md` compares
+/// the two results.
 #[test]
 fn twenty_receivers_with_25_mbit_get_64_mib() {
     let mut network = SwarmTestNetwork::new(21, 1_024, LATENCY, 1);

@@ -1,4 +1,5 @@
-//! Static files of two releases. A page of one release names files that a server on the other release must deliver.
+//! Shares static files between two releases. During a rollout, a page of one release refers to
+//! files that a server on the other release must be able to deliver.
 
 use core::time::Duration;
 
@@ -8,7 +9,6 @@ use baton_base::time::Instant;
 use super::output::ServiceAction;
 use super::{ControllerContext, ServiceController};
 
-/// Pause before a failed exchange is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Exchange of static files between the installed release and a new one.

@@ -1,5 +1,7 @@
-//! Service that has missed a rollout, and has no users: it comes back only with the group's release (rule Convergence of
-//! `docs/safety.md`). That takes nothing away, and needs no permit.
+//! Catch-up of a stale service: one that has missed a rollout and has no users. It comes back only
+//! with the group's release (rule Convergence of `docs/safety.md`).
+//!
+//! This takes no capacity away, so it needs no permit.
 
 use crate::agent::report::ServiceCondition;
 use crate::agent::service::InstanceProcess;
@@ -10,12 +12,12 @@ use super::output::BalancerInstruction;
 use super::withdrawal::ServiceUsage;
 use super::{ControllerContext, ServiceController};
 
-/// Reason why such a service is out of use.
 const STALE_REASON: &str =
     "it has missed a rollout, and stays out until it has the group's release";
 
 impl ServiceController {
-    /// Returns the release that the service is to have instead of the installed one, or with other settings.
+    /// Returns the release that the service must catch up to. That is the installed release if only
+    /// its settings are stale.
     pub(in crate::agent) fn missed_release(&self) -> Option<ReleaseId> {
         let is_other = |desired: &ReleaseId| {
             self.journal.installed.is_some_and(|installed| {
@@ -43,7 +45,8 @@ impl ServiceController {
             && self.missed_release().is_some()
     }
 
-    /// Whether the installed release may start. Until the log is current, nobody knows whether that release was rolled back.
+    /// Whether the installed release may start. Until the log is up to date, the node cannot know
+    /// whether that release was rolled back.
     pub(super) fn may_start_installed(&mut self, context: ControllerContext<'_>) -> bool {
         if self.stays_stopped() {
             // A shared socket or a web server may have the port open.

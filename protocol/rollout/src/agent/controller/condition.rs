@@ -1,4 +1,4 @@
-//! Status of the service, as the node reports it to the leader.
+//! Derives the status that the node reports to the leader from the controller's state.
 
 use crate::agent::report::{ServiceCondition, ServiceReport};
 use crate::agent::service::InstanceProcess;
@@ -13,7 +13,6 @@ use super::state::{AfterRecording, ServiceState};
 use super::withdrawal::ServiceUsage;
 
 impl ServiceController {
-    /// Returns the status of the service.
     pub fn report(&self, now: Instant) -> ServiceReport {
         let release = self.active.process.release().or(self.journal.installed);
         let spare = self.spare_report(now);
@@ -52,7 +51,7 @@ impl ServiceController {
         if let Some(locked) = self.locked_condition() {
             return locked;
         }
-        // The step of a holder would hide that only a person can bring its service back.
+        // Reporting the holder's step would hide that only an admin can bring the service back.
         if let (InstanceProcess::SwitchedOff { reason }, Some(_)) =
             (&self.active.process, self.moving_under())
         {
@@ -79,7 +78,8 @@ impl ServiceController {
             ServiceState::Vacant if self.assignment.leaves_group => moving("leaving the group"),
             ServiceState::Vacant => moving("changing its port"),
             ServiceState::Starting => moving(STARTING),
-            // Reported with the proof, not after it, so that the next permit can follow as soon as the log has it.
+            // Reported with the proof, not after it, so that the next permit can follow as soon as
+            // the log has it.
             ServiceState::Probing { proven: true, .. } => ServiceCondition::Available,
             ServiceState::Probing { .. }
                 if self.is_target_ready() && self.awaits_visit(&self.active) =>
@@ -151,8 +151,8 @@ impl ServiceController {
         self.target.is_some_and(|target| self.active.process.ready_since(target).is_some())
     }
 
-    /// Whether an earlier incarnation has left the service out of action under the open permit. If the old release
-    /// serves, it has not: continuing would take it down like the first time.
+    /// Whether an earlier incarnation left the service down under the open permit. That is not the
+    /// case while the old release serves: continuing would take it down just like a first attempt.
     fn was_left_down(&self) -> bool {
         let moved = self.moving_under().is_some();
         moved && self.installed_ready_since().is_none() && !self.active.process.is_unprobed()

@@ -1,5 +1,5 @@
-//! Draining: the balancers stop sending to an instance, and its open connections get time to end (rule Drain of
-//! `docs/safety.md`).
+//! Draining: the balancers stop sending to an instance, and its open connections get time to end
+//! (rule Drain of `docs/safety.md`).
 //!
 //! A replacement, a withdrawal for maintenance and the spare slot all follow the same [`Drain`].
 
@@ -19,29 +19,33 @@ use super::state::ServiceState;
 use super::timing::probe_time;
 use super::{ControllerContext, ServiceController};
 
-/// How long a drain waits for a traffic update if a node reads the balancers. The leader asks every second, a reading
-/// takes half a second, and HAProxy runs an agent-check every two seconds by default.
+/// How long a drain waits for a traffic update if a node reads the balancers. The leader asks every
+/// second, a reading takes half a second, and HAProxy runs an agent-check every two seconds by
+/// default.
 const TRAFFIC_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pause between two checks of a drain. After a gap longer than `SLEEP_THRESHOLD`, the node has slept in between.
+/// Interval between checks of a drain. A gap longer than `SLEEP_THRESHOLD` means that the node was
+/// suspended.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SLEEP_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// Age up to which an open connection suggests that a balancer still sends. Health checks and probes end at once, so they
-/// leave gaps in which no connection is that young.
+/// An open connection younger than this suggests that a balancer still sends. Health checks and
+/// probes close at once, so they leave gaps in which no connection is that young.
 const ARRIVAL_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Time after `drain.timeout` in which a drain waits for such a gap. A single late connection gets old within this time.
+/// How long after `drain.timeout` a drain waits for a gap without young connections. That is long
+/// enough for a single late connection to age.
 const ARRIVALS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Wait for open connections after which the status names it. Ordinary requests end sooner.
+/// The status mentions the wait for open connections only after this time. Ordinary requests finish
+/// sooner.
 const WAIT_REPORT_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) fn balancer_delay(spec: Option<&ServiceSpec>) -> Duration {
     spec.map_or(Duration::ZERO, |spec| spec.drain.balancer_delay)
 }
 
-/// Returns the time that a balancer which no node reads needs to take a server back.
+/// Returns the time that an unmonitored balancer, which no node reads, needs to take a server back.
 pub(super) fn return_delay(spec: Option<&ServiceSpec>) -> Duration {
     spec.and_then(|it| it.drain.return_delay).unwrap_or(balancer_delay(spec))
 }
@@ -67,7 +71,7 @@ pub(super) struct Drain {
 pub(super) enum DrainProgress {
     /// The balancers may still send.
     AwaitsBalancers,
-    /// The balancers send nothing, and the open connections have this much time in all.
+    /// The balancers send nothing. The duration is the total time that open connections get.
     AwaitsConnections(Duration),
     /// The instance may stop, with this number of connections that have outlasted `drain.timeout`.
     Ended { left_open: u32 },
@@ -98,12 +102,11 @@ impl Drain {
         }
     }
 
-    /// Records a count of the instance's connections.
     pub(super) fn record_connections(&mut self, connections: Connections) {
         self.connections = Some(connections);
     }
 
-    /// Gives the balancers their time again, because they have got a further instruction.
+    /// Restarts the wait for the balancers, because they have got a new instruction.
     pub(super) fn restart_wait(&mut self, now: Instant) {
         self.since = now;
     }
@@ -129,7 +132,8 @@ impl Drain {
         }
     }
 
-    /// Takes the time out for which the node has slept. No balancer could ask it meanwhile, and its service may have slept, too.
+    /// Discounts the time for which the node was suspended. No balancer could query it meanwhile,
+    /// and its service may have been suspended too.
     fn discount_sleep(&mut self, now: Instant) {
         let gap = now.since(self.checked_at);
         if gap > SLEEP_THRESHOLD {
@@ -139,9 +143,11 @@ impl Drain {
         self.checked_at = now;
     }
 
-    /// Judges the open connections of an instance to which the balancers have stopped sending. `requests` are those that
-    /// the balancers count on the instance and on their way there, if a node reads them. With `counts_arrivals`, new connections and requests are taken for
-    /// those of a balancer.
+    /// Checks the open connections of an instance to which the balancers have stopped sending.
+    ///
+    /// `requests` holds the balancers' counts of requests in progress and of requests on their way
+    /// to the instance; `None` if no node reads the balancers. With `counts_arrivals`, new
+    /// connections and requests are assumed to come from a balancer.
     fn check_connections(
         &mut self,
         now: Instant,
@@ -151,7 +157,8 @@ impl Drain {
     ) -> DrainProgress {
         let until = self.cut_off.get_or_insert(now).after(timeout);
         let (sessions, waiting) = requests.unzip();
-        // The server also counts connections that a balancer keeps for later requests, so the smaller number is the true one.
+        // The server also counts connections that a balancer keeps for later requests, so the
+        // smaller number is the true one.
         let open = self.connections.map(|count| count.open).into_iter().chain(sessions).min();
         let open = open.map(|open| open.saturating_add(waiting.unwrap_or(0)));
         let newest = self.connections.and_then(|count| count.newest);
@@ -202,8 +209,8 @@ impl ServiceController {
         }
     }
 
-    /// Whether the running release would rather fail the rollout than end a connection. This never holds up the way back, nor the
-    /// replacement of a service that is not ready.
+    /// Whether the running release would rather fail the rollout than close a connection. This
+    /// never blocks a rollback, or the replacement of a service that is not ready.
     fn keeps_connections(&self, context: ControllerContext<'_>) -> bool {
         let asks = self
             .active
@@ -215,7 +222,7 @@ impl ServiceController {
             && !self.active.process.is_failing()
     }
 
-    /// Returns the drain of `instance` with its present progress.
+    /// Returns the drain of `instance` with its progress updated.
     pub(super) fn check_drain(
         &self,
         mut drain: Drain,
@@ -225,10 +232,12 @@ impl ServiceController {
         drain.discount_sleep(context.now);
         let spec = instance.spec(context.release_manager);
         let timeout = self.drain_timeout(instance, context);
-        // The delay describes the balancer, so a release that corrects it must not wait for the deployment after its own.
+        // The delay is a property of the balancer. So a release that corrects it applies at once,
+        // and not only in the next deployment.
         let mut blind_wait =
             self.blind_wait(spec).max(balancer_delay(self.target_spec(context.release_manager)));
-        // The own nginx goes on sending to the last instance, until the outer balancer has taken the whole server out.
+        // The local nginx keeps sending to the last instance until the external balancer has taken
+        // the whole server out.
         let is_last = self.assignment.has_external_balancer
             && instance.slot == self.active.slot
             && !instance.process.is_failing();
@@ -246,14 +255,17 @@ impl ServiceController {
         }
         let is_unread_over =
             context.now >= drain.since.max(instance.instructed_at).after(blind_wait);
-        // The port of files is that of a web server, whose connections may be for other sites.
+        // A release without a process is served by a web server, whose connections may belong to
+        // other sites.
         let has_port = self.assignment.has_port && !spec.is_some_and(|it| it.is_files);
         let is_counted = has_port || spec.is_some_and(|it| it.drain.listen.is_some());
         let deadline = drain.since.after(blind_wait + timeout);
         let mut blocked_by = |blocker| {
-            // Connections that were counted before the balancers reacted prove nothing, and later ones get the whole timeout.
+            // Connections that were counted before the balancers reacted prove nothing, and later
+            // ones get the whole timeout.
             (drain.connections, drain.cut_off) = (None, None);
-            // A reload of HAProxy sends for a moment. `overdue` stays set, so that reloads cannot prolong a drain for ever.
+            // A reload of HAProxy sends for a moment. `overdue` stays set, so that reloads cannot
+            // prolong a drain for ever.
             let overdue =
                 (context.now >= deadline).then(|| *drain.overdue.get_or_insert(context.now));
             match overdue {
@@ -282,8 +294,9 @@ impl ServiceController {
                 DrainProgress::AwaitsBalancers
             }
             InstanceTraffic::Unknown | InstanceTraffic::Unread(()) if is_counted => {
-                // The probes and health checks of a service that hangs stay open, and must not keep it from being replaced.
-                // Nor must a balancer whose node is silent keep the users on a bad release.
+                // The probes and health checks of a hanging service stay open, and must not block
+                // its replacement. Likewise, a balancer whose node is unreachable must not keep the
+                // users on a bad release.
                 let is_rollback =
                     self.assignment.watched && self.moving_under().is_some_and(|it| it.is_rollback);
                 let counts_arrivals =
@@ -297,9 +310,10 @@ impl ServiceController {
         drain
     }
 
-    /// Returns the time that the open connections of `instance` get, which its own release sets. A timeout of 0 also counts in the
-    /// release that replaces it: a service whose users connect all the time, without any balancer, could otherwise never be
-    /// replaced.
+    /// Returns the time that the open connections of `instance` get, as set by its release.
+    ///
+    /// A timeout of 0 in the replacing release also applies. Otherwise a service that users connect
+    /// to constantly, without any balancer, could never be replaced.
     pub(super) fn drain_timeout(
         &self,
         instance: &Instance,

@@ -1,4 +1,5 @@
-//! Releases without a process (rule "Switch of files" in `docs/safety.md`): one replaces the other at once, and no request ends.
+//! Releases that consist only of files, with no process (rule "Switch of files" in
+//! `docs/safety.md`). One such release replaces another at once, without interrupting any request.
 
 use crate::agent::releases::ReleaseManager;
 use crate::agent::report::FilesReport;
@@ -9,7 +10,8 @@ use super::ServiceController;
 use super::output::ServiceAction;
 
 impl ServiceController {
-    /// Whether `release` replaces the running one by a switch. With hooks, the server asks for a drain nevertheless.
+    /// Whether `release` replaces the running one by switching files. A server with hooks drains
+    /// anyway.
     pub(super) fn switches_to(&self, release_manager: &ReleaseManager, release: ReleaseId) -> bool {
         let specs = [self.active.spec(release_manager), release_manager.service(release)];
         specs.iter().all(|spec| spec.is_some_and(|it| it.is_files))
@@ -17,7 +19,8 @@ impl ServiceController {
             && !self.assignment.leaves_group
     }
 
-    /// Has the upcoming release copied while another server takes its turn, once the release is checked and has all its static files.
+    /// Requests a copy of the upcoming release while another server is being updated, once the
+    /// release is checked and has all its static files.
     pub(super) fn copy_ahead(&mut self, release_manager: &ReleaseManager) {
         let upcoming = self.assignment.upcoming;
         self.copied_ahead.take_if(|it| upcoming != Some(*it));
@@ -31,7 +34,6 @@ impl ServiceController {
         }
     }
 
-    /// Brings the facts up to date that the node reports about the files.
     pub(super) fn update_files_report(&mut self, release_manager: &ReleaseManager) {
         let target = self.assignment.target;
         let newest = target.or(self.journal.installed).and_then(|it| release_manager.service(it));

@@ -1,7 +1,8 @@
-//! Hooks that take a service out of use and put it back, for balancers that cannot ask the node.
+//! Traffic hooks: the admin's commands that take a service out of use and put it back, for
+//! balancers that cannot query the node.
 //!
-//! The hooks follow the instructions for the balancer, one at a time. A failed hook is repeated. After a restart of the
-//! daemon, nothing is known of earlier hooks, and the due one runs again.
+//! The hooks follow the instructions for the balancer, one at a time. A failed hook is retried. A
+//! restarted daemon knows nothing about earlier hooks, so it runs the due one again.
 
 use core::time::Duration;
 
@@ -15,7 +16,6 @@ use super::instance::Instance;
 use super::output::{BalancerInstruction, ControllerOutput, ServiceAction, TrafficHook};
 use super::probe_failure::ProbeState;
 
-/// Pauses before a failed hook runs again.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
 /// Hook that was started last.
@@ -44,7 +44,7 @@ impl ServiceController {
         }
     }
 
-    /// Returns whether the service has hooks, and this one has not had its effect yet.
+    /// Returns whether the service has hooks, and `hook` has not succeeded yet.
     pub(super) fn awaits_hook(&self, instance: &Instance, hook: TrafficHook) -> bool {
         let skipping_mutant = match hook {
             TrafficHook::BeforeDrain => Mutant::StopBeforeHook,

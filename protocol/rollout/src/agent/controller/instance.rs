@@ -17,31 +17,33 @@ use super::probe_failure::ProbeState;
 use super::visit::InstanceVisits;
 use super::workers::{RecurringWorkerFailures, WorkerHealth};
 
-/// Instance of a service.
 #[derive(Debug)]
 pub(super) struct Instance {
     pub(super) slot: Slot,
     pub(super) process: InstanceProcess,
     pub(super) restart: RestartPolicy,
     pub(super) probe_state: ProbeState,
-    /// Cause of the last end since baton's own start of the process, after which its supervisor has started it again.
+    /// Cause of the last crash after which the supervisor restarted the process. Cleared when baton
+    /// starts the process itself.
     crash: Option<String>,
     /// Start of a series of successful probes that a rollback has accepted as proof.
     pub(super) proven_since: Option<Instant>,
     /// Names of the settings that the node has changed since the process was started.
     pub(super) outdated: Option<String>,
-    /// Whether an earlier daemon has made the last start. A new `persist` or `node.toml` always comes with a new daemon.
+    /// Whether an earlier daemon has made the last start. A new `persist` or `node.toml` always
+    /// comes with a new daemon.
     is_inherited: bool,
     /// Revision of the group's settings with which the process was last started.
     pub(super) revision: RevisionId,
     /// Names of the group's settings that the server overrides.
     pub(super) overrides: Vec<String>,
     pub(super) shortage: Option<MemoryShortage>,
-    /// Warning that another program has the port of the process.
+    /// Warning that another process has the service's port.
     pub(super) foreign_port: Option<String>,
-    /// Last instruction to the balancer, and the last round in which a leader had asked before it.
+    /// Last instruction to the balancer, and the last report round that the node had seen before
+    /// it.
     pub(super) instruction: Option<(BalancerInstruction, Round)>,
-    /// Time of that instruction, or the end of its hook.
+    /// Time of that instruction, or the time at which its hook finished.
     pub(super) instructed_at: Instant,
     /// Weight that the balancer was told last.
     pub(super) weight: Weight,
@@ -76,7 +78,7 @@ impl Instance {
         }
     }
 
-    /// Handles an event of the runtime. If the process `should_run`, its end is a failure.
+    /// Handles an event of the runtime. If `should_run` is set, an exit is a failure.
     pub(super) fn observe(&mut self, now: Instant, event: &ServiceEvent, should_run: bool) {
         let corrected = self.visits.observe(event);
         let event = corrected.as_ref().unwrap_or(event);
@@ -87,7 +89,8 @@ impl Instance {
         self.process.observe(now, event);
         self.probe_state.observe(now, event);
         match event {
-            // The log shortens the text in the same way. Otherwise it would be proposed again and again.
+            // The log shortens the text in the same way. Otherwise it would be proposed again and
+            // again.
             ServiceEvent::Outdated(changed) => {
                 self.outdated =
                     changed.as_ref().map(|names| text::shorten(names, REASON_BYTES_MAX));
@@ -124,7 +127,8 @@ impl Instance {
         }
     }
 
-    /// Says why the process has missed its deadline. At that moment, one that crashes again and again may just have been started.
+    /// Describes why the process has missed its deadline. A process in a crash loop may have just
+    /// been restarted, so the last crash is included.
     pub(super) fn timeout_reason(&self) -> String {
         match &self.crash {
             Some(reason) if self.process.is_unprobed() => format!("it does not stay up: {reason}"),
@@ -141,7 +145,8 @@ impl Instance {
             && (self.is_inherited || self.outdated.is_some())
     }
 
-    /// Records a start of `release` if no process runs and its restart is due, and returns whether it did.
+    /// Records a start of `release` if no process runs and its restart is due, and returns whether
+    /// it did.
     pub(super) fn try_start(&mut self, now: Instant, release: ReleaseId) -> bool {
         let is_due = matches!(self.process, InstanceProcess::Stopped { .. })
             && !self.restart.is_given_up()
@@ -163,7 +168,8 @@ impl Instance {
         release_manager.service(self.process.release()?)
     }
 
-    /// Returns the status of an instance that is meant to run. `proven_at` is `None` while it is not ready.
+    /// Returns the status of an instance that is meant to run. `proven_at` is `None` while it is
+    /// not ready.
     pub(super) fn condition(&self, now: Instant, proven_at: Option<Instant>) -> ServiceCondition {
         match (&self.process, proven_at) {
             (InstanceProcess::SwitchedOff { reason }, _) => {

@@ -1,19 +1,23 @@
-//! Controller of one service: keeps it running, and moves it from release to release under permits.
+//! Controller of one service: keeps it running, and moves it from release to release.
 //!
-//! A holder asks to begin, and moves only when the log's `Begin` echoes its own nonce in time. After a crash the
-//! controller asks again, and continues from the process that it finds: no step is stored that can be observed.
+//! Taking the service out of use needs a permit from the leader; a node that has one is a holder. A
+//! holder proposes `Begin`, and acts only if the log echoes its nonce in time. After a crash it
+//! repeats that handshake and continues from the process that it finds. The journal stores no step
+//! that can be observed instead.
 //!
-//! * `state`: states of the controller, and every transition between them; `timing`: when the clock changes something
-//! * [`assignment`]: the part of the log for the service; [`output`]: outputs of the controller; `condition`: its
-//!   report
-//! * [`withdrawal`]: out of use during maintenance; `traffic`: instructions to the balancers, and their effect;
-//!   `weight`: share of the users; `hooks`: commands that change the traffic; `ailment`: failed probes and crashes
-//! * `supervision`: without a permit; `catch_up`: after a missed rollout; `permit`: from the grant to the first disruptive step; `replacement`: from the
-//!   old release to the new one; `drain`: until no balancer sends to the old one; `readiness`: until the new one is proven
-//!   ready; `visit`: whether its pages work
-//! * `instance`: the service in one slot; `side_by_side`: the new instance starts first, and takes over; `spare`: the instance
-//!   before and after its time in service; `assets`: static files of two releases; `workers`: processes without requests;
-//!   `files`: releases without a process; `settings`: revisions of the group's settings; `vacancy`: a new port, or the end in the group
+//! A node can have two slots for a service. The active slot serves users, and the spare slot lets a
+//! new release start beside the old one.
+//!
+//! - Core: `state` (states and transitions), `timing`, `instance` (the service in one slot),
+//!   [`assignment`] (input from the log), [`output`] and `condition` (the reported status).
+//! - Without a permit: `supervision`, `catch_up` (after a missed rollout), `ailment` (failed probes
+//!   and crashes) and [`withdrawal`] (maintenance).
+//! - Under a permit, in order: `permit`, `replacement`, `drain`, `readiness` and `visit` (whether
+//!   the new pages work).
+//! - Traffic: `traffic` (instructions to the balancers), `weight` and `hooks`.
+//! - Two slots: `side_by_side` and `spare`.
+//! - Special cases: `assets` (static files of two releases), `workers`, `files` (releases without a
+//!   process), `settings` and `vacancy` (a new port, or leaving the group).
 
 mod assets;
 pub mod assignment;
@@ -77,19 +81,17 @@ use withdrawal::ServiceUsage;
 /// External state that the controller needs.
 #[derive(Clone, Copy, Debug)]
 pub struct ControllerContext<'a> {
-    /// Current time.
     pub now: Instant,
     /// Incarnation of the node, once the log has confirmed it.
     pub incarnation: Option<Incarnation>,
-    /// Whether the daemon has just started, and still hopes for a current log.
+    /// Whether the daemon has just started, and still waits for an up-to-date log.
     pub awaits_log: bool,
-    /// Last round in which a leader asked this node.
+    /// Last report round that this node has seen.
     pub round: Round,
     /// Releases on this node, with their service definitions.
     pub release_manager: &'a ReleaseManager,
 }
 
-/// Controller of one service on this node.
 #[derive(Debug)]
 pub struct ServiceController {
     group: GroupName,
@@ -101,14 +103,14 @@ pub struct ServiceController {
     spare: Instance,
     spare_state: SpareState,
     assets: Option<AssetExchange>,
-    /// Upcoming release whose copy was ordered.
+    /// Upcoming release whose copy was requested.
     copied_ahead: Option<ReleaseId>,
     state: ServiceState,
     target: Option<ReleaseId>,
     /// Revision of the settings that the target was to have when it was chosen.
     target_settings: RevisionId,
-    /// Permit under which this incarnation has stopped the service, or found it stopped. Any process since then was
-    /// started anew.
+    /// Permit under which this incarnation has stopped the service, or found it stopped. Any
+    /// process since then was started anew.
     renewed: Option<PermitId>,
     /// Latest traffic update from the leader, and its arrival.
     traffic_update: Option<(Instant, TrafficUpdate)>,
@@ -121,17 +123,17 @@ pub struct ServiceController {
     withdrawal: Option<Drain>,
     /// When the deadline of the current step was first seen to have passed.
     overdue: Option<Instant>,
-    /// Connections that were still open when the last drain under the present permit ended.
+    /// Connections that were still open when the last drain under the current permit ended.
     left_open: u32,
     crashes: Option<CrashReport>,
     /// Notes on users' files, with the rollout in which they were made.
     notes: Option<(RolloutId, Vec<String>)>,
     is_half_given_back: bool,
-    /// Whether a balancer asks only for the whole server, and so cannot tell the slots apart.
+    /// Whether a balancer checks only the whole server, and so cannot tell the slots apart.
     is_checked_as_whole: bool,
     files: FilesReport,
     visits: ServiceVisits,
-    /// End of the time that the process which was started last has to get ready.
+    /// Time by which the process that was started last must be ready.
     ready_deadline: Instant,
     /// Whether the machine shuts down. No step succeeds then, and no release is to blame for that.
     is_shutting_down: bool,
@@ -143,7 +145,8 @@ pub struct ServiceController {
 }
 
 impl ServiceController {
-    /// Creates a controller that continues from its journal and process. Its requests have higher numbers than `nonce`.
+    /// Creates a controller that continues from its journal and process. Its requests have higher
+    /// numbers than `nonce`.
     pub fn new(
         group: GroupName,
         assignment: Assignment,
@@ -192,9 +195,9 @@ impl ServiceController {
         };
         controller.restore_weight();
         controller.announce_roles();
-        // While an agent-check is down, the balancer keeps its last answer. If that may have been a drain, nothing is
-        // sent until the process is known: the permit may be closed by now, and a wrong guess would take a working
-        // service out.
+        // While an agent-check is down, the balancer keeps its last answer. If that may have been a
+        // drain, nothing is sent until the process is known: the permit may be closed by now, and a
+        // wrong guess would take a working service out.
         if controller.journal.begun_permit().is_none() {
             controller.instruct_balancer(Instant::ZERO, Round::default(), BalancerInstruction::Up);
         }
@@ -209,7 +212,6 @@ impl ServiceController {
         }
     }
 
-    /// Handles a new assignment.
     pub fn assign(&mut self, context: ControllerContext<'_>, assignment: Assignment) {
         // New members need no permit, so only a new or resumed rollout revives their dead service.
         if assignment.attempt > self.assignment.attempt
@@ -222,7 +224,8 @@ impl ServiceController {
             self.active.visits.clear_failure();
             self.spare.visits.clear_failure();
         }
-        // A rollback asks for a shorter proof. Its end must not make the last servers unavailable again.
+        // A rollback uses a shorter `min_healthy`. When the normal value returns, it must not make
+        // the last servers unavailable again.
         if self.assignment.min_healthy < assignment.min_healthy && self.assignment.is_rollback {
             self.active.proven_since = self.installed_ready_since().filter(|ready_since| {
                 context.now.since(*ready_since) >= self.assignment.min_healthy
@@ -236,7 +239,6 @@ impl ServiceController {
         self.advance(context);
     }
 
-    /// Handles an event of the runtime.
     pub fn observe(&mut self, context: ControllerContext<'_>, slot: Slot, event: &ServiceEvent) {
         self.expire_readiness(context);
         self.is_shutting_down |=
@@ -295,7 +297,6 @@ impl ServiceController {
         self.notes = Some((rollout, notes));
     }
 
-    /// Returns the open permit of the service.
     pub fn permit(&self) -> Option<PermitId> {
         self.assignment.held.as_ref().map(|held| held.id)
     }
@@ -325,7 +326,6 @@ impl ServiceController {
         self.advance(context);
     }
 
-    /// Returns the next output.
     pub fn poll_output(&mut self) -> Option<ControllerOutput> {
         self.outputs.pop_front()
     }
@@ -347,7 +347,6 @@ impl ServiceController {
         self.journal.installed.and_then(|release| self.active.process.ready_since(release))
     }
 
-    /// Returns the definition of the target.
     fn target_spec<'a>(&self, release_manager: &'a ReleaseManager) -> Option<&'a ServiceSpec> {
         release_manager.service(self.target?)
     }

@@ -1,4 +1,5 @@
-//! Outputs of a service controller.
+//! Outputs of a service controller: journal writes, actions for the runtime, and commands for the
+//! leader.
 
 use crate::agent::journal::Journal;
 use crate::agent::visit::VisitRequest;
@@ -7,7 +8,6 @@ use crate::cluster::command::ClusterCommand;
 use crate::slot::Slot;
 use baton_base::id::ReleaseId;
 
-/// Outputs of a service controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControllerOutput {
     /// Journal to write to disk. Answered by [`persisted`](super::ServiceController::on_persisted).
@@ -21,27 +21,24 @@ pub enum ControllerOutput {
 /// Actions of the runtime for one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServiceAction {
-    /// Point `current` at the release and start it from its own path. Answered by `Started` or `StartFailed`.
-    Start {
-        /// Release to start.
-        release: ReleaseId,
-    },
-    /// Stop the process, by force if it takes too long. Answered by `Exited`. `Start` always follows, so a supervisor that
-    /// replaces a process in one step may leave it running until then.
+    /// Point `current` at the release and start it from its own path. Answered by `Started` or
+    /// `StartFailed`.
+    Start { release: ReleaseId },
+    /// Stop the process, by force if it takes too long. Answered by `Exited`. `Start` always
+    /// follows, so a supervisor that replaces a process in one step may leave it running until
+    /// then.
     Stop,
     /// Instruct the load balancer. Not answered.
     Balance(BalancerInstruction),
-    /// Set the weight with which the balancer sends while it is told [`BalancerInstruction::Up`]. At first it is full. Not answered.
+    /// Set the weight with which the balancer sends while it is told [`BalancerInstruction::Up`].
+    /// At first it is full. Not answered.
     SetWeight(Weight),
     /// Run a command of the node's configuration. Answered by `HookEnded`.
     RunHook(TrafficHook),
     /// Start or stop reporting established connections.
     WatchConnections(bool),
     /// Like `Start`, for an instance that no user may reach yet: it does not get a shared socket.
-    Prepare {
-        /// Release to start.
-        release: ReleaseId,
-    },
+    Prepare { release: ReleaseId },
     /// Stop the process, and leave the slot empty, also after a boot. Answered by `Retired`.
     Retire,
     /// Give each of two releases the static files of the other. Answered by `AssetsShared`.
@@ -51,15 +48,16 @@ pub enum ServiceAction {
         /// Release that is rolled out.
         new: ReleaseId,
     },
-    /// Make the copy that the group's directory is to show after a start of this release. No user sees it yet, and `Start` does
-    /// whatever is missing. Not answered.
+    /// Prepare the copy that the group's directory will show once this release starts. No user sees
+    /// it yet, and `Start` completes whatever is missing. Not answered.
     CopyAhead {
         /// Release that is rolled out.
         release: ReleaseId,
     },
-    /// Say whether this is the active one of two slots. The group's link and its workers follow that one.
+    /// Say whether this is the active one of two slots. The group's link and its workers follow
+    /// that one.
     SetActive(bool),
-    /// Ask the instance for its pages. Answered by `Visited`.
+    /// Request the instance's pages. Answered by `Visited`.
     Visit(VisitRequest),
 }
 
@@ -72,7 +70,7 @@ pub enum TrafficHook {
     AfterReady,
 }
 
-/// Instructions for a balancer about one service.
+/// Instruction for the balancers about one instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BalancerInstruction {
     /// Send requests.
@@ -84,8 +82,5 @@ pub enum BalancerInstruction {
     /// Send nothing, because the other slot serves.
     Idle,
     /// Send nothing.
-    Down {
-        /// Cause.
-        reason: String,
-    },
+    Down { reason: String },
 }

@@ -1,7 +1,10 @@
-//! Steps between the grant of a permit and the first disruptive step (rule Two steps of `docs/safety.md`).
+//! Steps between the grant of a permit and the first disruptive step (rule Two steps of
+//! `docs/safety.md`).
 //!
-//! A grant may arrive late, after a partition or from a restored disk. So the holder asks the log whether the permit
-//! still stands. It writes the question to disk before it asks, and the answer before it acts.
+//! A grant may arrive late, after a partition or from a restored disk. So the holder proposes
+//! `Begin` with a nonce, and acts only if the log echoes that nonce in time. It writes the request
+//! to disk before sending it, and the confirmation before acting. A "move" is any step that changes
+//! the service under the permit.
 
 use core::time::Duration;
 
@@ -22,16 +25,17 @@ use super::state::{AfterRecording, ServiceState};
 use super::timing::REPEAT_INTERVAL;
 use super::{ControllerContext, ServiceController};
 
-/// Pauses before a request that the leader rejected is repeated. The leader may be the last to apply a grant: most
-/// voters must have it on disk, and the leader's own disk may be the slowest.
+/// Pauses before a request that the leader rejected is repeated. The leader may be the last to
+/// apply a grant: most voters must have it on disk, and the leader's own disk may be the slowest.
 pub(in crate::agent) const REJECTION_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(20), REPEAT_INTERVAL);
 
 /// Maximum age of a request to begin when its echo comes. A later echo starts nothing.
 pub(crate) const ECHO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a holder that has moved nothing asks to begin before it hands its permit back. Otherwise holders could wait
-/// for each other forever, for example when the cap has fallen below the open permits.
+/// How long a holder that has moved nothing tries to begin before it hands its permit back.
+/// Otherwise holders could wait for each other forever, for example when the cap has fallen below
+/// the number of open permits.
 pub(in crate::agent) const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ServiceController {
@@ -48,8 +52,8 @@ impl ServiceController {
             || is_off
             || !held.may_start
             || context.release_manager.is_damaged(held.release);
-        // Once "never began" was proposed it must stay true, as the proposal may arrive late. The log refuses it in a
-        // new incarnation, as it names the old one.
+        // Once "never began" was proposed it must stay true, as the proposal may arrive late. The
+        // log refuses it in a new incarnation, as it names the old one.
         let handed_back = self.handed_back == Some(held.id);
         if handed_back || (untouched && nothing_to_do) {
             return self.close_never_begun(context, held.id);
@@ -63,8 +67,8 @@ impl ServiceController {
         let Some(incarnation) = context.incarnation.filter(|_| may_ask) else { return };
         let has_visited = !untouched || self.has_visited_old(context, held);
         if untouched && self.journal.step != JournalStep::Asked(held.id, incarnation) {
-            // Without this record, a crash after `Begin` would leave a journal that cannot tell whether anything was
-            // moved. The permit could then never be handed back.
+            // Without this record, a crash after `Begin` would leave a journal that cannot tell
+            // whether anything was moved. The permit could then never be handed back.
             self.record_request(held.id, incarnation);
             if !mutant::active(Mutant::AskBeforePersist) {
                 return;
@@ -75,9 +79,11 @@ impl ServiceController {
         }
     }
 
-    /// Whether nothing was moved under this permit, in any incarnation. If an earlier one has begun it, a journal
-    /// without a move is not enough, as an older disk may have been restored. The journal must then record a question
-    /// of that incarnation or a later one, and the installed release must run.
+    /// Whether nothing was moved under this permit, in any incarnation.
+    ///
+    /// If an earlier incarnation has begun, a journal without a move is not enough, because an
+    /// older disk may have been restored. The journal must then record a request from that
+    /// incarnation or a later one, and the installed release must run.
     fn is_untouched(&self, context: ControllerContext<'_>, held: &HeldPermit) -> bool {
         match (self.journal.step, held.phase) {
             (JournalStep::Begun(permit), _) if permit == held.id => false,
@@ -96,7 +102,7 @@ impl ServiceController {
         self.record(AfterRecording::Request);
     }
 
-    /// Asks again, because the journal took so long to write that the echo is too old.
+    /// Starts over, because writing the journal took so long that the echo is too old.
     pub(super) fn retry_after_late_echo(
         &mut self,
         context: ControllerContext<'_>,
@@ -110,7 +116,7 @@ impl ServiceController {
         }
     }
 
-    /// Keeps the service running until the question is on disk.
+    /// Keeps the service running until the request is on disk.
     pub(super) fn advance_recording_request(&mut self, context: ControllerContext<'_>) {
         self.follow_readiness(context);
         self.keep_running(context);
@@ -129,8 +135,8 @@ impl ServiceController {
         }
     }
 
-    /// Gives the permit back once the service is proven to serve, whatever an earlier incarnation has begun. Otherwise
-    /// two holders could wait for each other.
+    /// Gives the permit back once the service is proven to serve, whatever an earlier incarnation
+    /// has begun. Otherwise two holders could wait for each other.
     fn close_serving(
         &mut self,
         context: ControllerContext<'_>,
@@ -150,16 +156,16 @@ impl ServiceController {
         }
     }
 
-    /// Returns when the installed release is proven to serve. A stop that an earlier incarnation has requested must
-    /// have had time to take effect.
+    /// Returns when the installed release is proven to serve. A stop that an earlier incarnation
+    /// has requested must have had time to take effect.
     pub(super) fn serves_from(&self, release_manager: &ReleaseManager) -> Option<Instant> {
         let spec = self.journal.installed.and_then(|release| release_manager.service(release));
         let ready = self.installed_ready_since()?;
         Some(self.proven_at(ready, spec).max(ready.after(stop_timeout(spec))))
     }
 
-    /// Asks to begin, with a higher nonce than any before. The log refuses a lower one, so that a late copy of this
-    /// request cannot replace it.
+    /// Starts a request to begin, with a higher nonce than any before. The log refuses lower
+    /// nonces, so that a late copy of an earlier request cannot replace this one.
     fn start_request(&mut self, context: ControllerContext<'_>, held: &HeldPermit, first: Instant) {
         failpoint::reach(Failpoint::Granted);
         let newest = match held.phase {
@@ -201,8 +207,8 @@ impl ServiceController {
             return self.advance(context);
         };
         let Some(incarnation) = context.incarnation else { return };
-        // `Begin` was committed on the evidence of its time. An old echo, or that of an earlier request, says nothing
-        // about the other servers now.
+        // `Begin` was committed on the health reports of its time. An old echo, or the echo of an
+        // earlier request, says nothing about the current state of the other servers.
         let in_time = context.now.since(since) <= ECHO_TIMEOUT || mutant::active(Mutant::LateEcho);
         if in_time && held.phase == (PermitPhase::Begun { incarnation, nonce }) {
             return self.record_begun(context, held.id, since);
@@ -256,8 +262,9 @@ impl ServiceController {
         }
         self.journal.step = JournalStep::Begun(permit);
         self.set_target(self.assignment.held.as_ref().map(|held| held.release));
-        // The disk must have this before the first step. Otherwise a crash during the move would leave a journal that
-        // says "nothing was moved", and the permit would close while the service is down.
+        // The disk must have this before the first step. Otherwise a crash during the move would
+        // leave a journal that says "nothing was moved", and the permit would close while the
+        // service is down.
         self.record(AfterRecording::Move { requested_at, untouched });
         if mutant::active(Mutant::StepBeforePersist) {
             self.continue_replacement(context);

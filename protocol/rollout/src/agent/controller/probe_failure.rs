@@ -1,4 +1,8 @@
-//! Failed probes of a service that was ready: whether it leaves its balancers (rules Shared failure and Last server of `docs/safety.md`).
+//! Decides whether a service that was ready, and fails its probe, leaves its balancers (rules
+//! Shared failure and Last server of `docs/safety.md`).
+//!
+//! A failure is shared if most servers of the group have it, as when a common dependency is down.
+//! The leader detects that, and the service then stays in its balancers.
 
 use core::time::Duration;
 
@@ -13,10 +17,11 @@ use super::output::BalancerInstruction;
 use super::withdrawal::ServiceUsage;
 use super::{ControllerContext, ServiceController};
 
-/// Time for which a service waits for the leader's word. The other servers probe once a second by default, and report at once.
+/// How long a failing service waits to hear from the leader whether the failure is shared. The
+/// other servers probe once a second by default, and report at once.
 pub(crate) const SHARED_FAILURE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Results of the probes of one process.
+/// Summary of the probes of one process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ProbeState {
     /// The process has passed no probe.
@@ -24,12 +29,14 @@ pub(super) enum ProbeState {
     NeverReady,
     /// The last probe has passed.
     Healthy,
-    /// The process was ready, and takes no connections now.
+    /// The process was ready, but accepts no connections any more.
     Closed,
-    /// The probe fails. Without the leader's word, the service leaves its balancers at this time.
+    /// The probe fails. Unless the leader says to stay, the service leaves its balancers at this
+    /// time.
     Leaving { at: Instant },
-    /// The probe fails, and the leader has said that most others do, or that no other has users. That holds until a leader
-    /// says otherwise, because an election must not take the whole group out.
+    /// The probe fails, and the leader has said that most other servers fail too, or that no other
+    /// has users. This holds until a leader says otherwise, because an election must not take the
+    /// whole group out.
     Shared,
 }
 
@@ -65,7 +72,7 @@ impl ProbeState {
         };
     }
 
-    /// Returns when the wait for the leader's word ends.
+    /// Returns when the wait for the leader's decision ends.
     pub(super) fn due(self) -> Option<Instant> {
         let Self::Leaving { at } = self else { return None };
         Some(at)
@@ -73,11 +80,12 @@ impl ProbeState {
 }
 
 impl ServiceController {
-    /// Handles the leader's word on whether the service stays in the balancers although it fails its probe.
+    /// Handles the leader's decision on whether the service stays in the balancers although it
+    /// fails its probe.
     pub fn on_shared_failure(&mut self, context: ControllerContext<'_>, stays: bool) {
         self.active.probe_state = match (self.active.probe_state, stays) {
             (ProbeState::Leaving { .. }, true) => ProbeState::Shared,
-            // The dependency may be back, and this service's next probe pass.
+            // The dependency may be back, so this service's next probe may pass.
             (ProbeState::Shared, false) => {
                 ProbeState::Leaving { at: context.now.after(SHARED_FAILURE_TIMEOUT) }
             }
@@ -103,7 +111,8 @@ impl ServiceController {
         self.instruct_balancer(context.now, context.round, balance);
     }
 
-    /// Tells the balancers if a new instance fails after it has got users. Files have had them without any probe.
+    /// Informs the balancers if a new instance fails after it has got users. A release without a
+    /// process gets users without any probe.
     pub(super) fn follow_relapse(&mut self, context: ControllerContext<'_>) {
         let had_users = self.active.probe_state != ProbeState::NeverReady
             || self.target_spec(context.release_manager).is_some_and(|it| it.is_files);
@@ -133,7 +142,8 @@ impl ServiceController {
         }
     }
 
-    /// Counts an end of the active process that nobody has asked for. In maintenance, a person may have.
+    /// Counts an unexpected exit of the active process. Exits during maintenance do not count,
+    /// because an admin may have caused them.
     pub(super) fn count_crash(&mut self, event: &ServiceEvent) {
         if let ServiceEvent::Crashed { reason } | ServiceEvent::Exited { reason } = event
             && let InstanceProcess::Running { release, .. } = self.active.process

@@ -1,4 +1,8 @@
-//! End of a move: the service is ready for long enough, or the holder reports why not.
+//! Last phase of an update: the holder waits until the new release is proven, or reports why it
+//! failed.
+//!
+//! A release is proven once it has been ready for `min_healthy`, has passed its visit, gets traffic
+//! from all balancers, and its workers run. The holder then asks the log to close the permit.
 
 use core::time::Duration;
 
@@ -43,11 +47,13 @@ impl ServiceController {
         let (deadline, probe_duration) = (since.after(start_timeout(spec)), probe_time(spec));
         let ready = self.active.process.ready_since(target);
         if ready.is_some() {
-            // Tell the balancers before judging their traffic: their earlier state proves nothing.
+            // Instruct the balancers before checking their traffic: their earlier state proves
+            // nothing.
             self.instruct_balancer(context.now, context.round, BalancerInstruction::Up);
         }
         self.follow_relapse(context);
-        // Only now, so that a worker never keeps a ready service out of use.
+        // Checked only after instructing the balancers, so that a worker never keeps a ready
+        // service out of use.
         if let Some(failure) = ready.and(self.active.workers.failure()) {
             return self.give_up(context, failure);
         }
@@ -73,7 +79,8 @@ impl ServiceController {
         }
     }
 
-    /// Withdraws readiness if no probe has run for the time of two. One may be late on a busy machine.
+    /// Clears the readiness if no probe has run for two probe periods. A single probe may be late
+    /// on a busy machine.
     pub(super) fn expire_readiness(&mut self, context: ControllerContext<'_>) {
         for instance in [&mut self.active, &mut self.spare] {
             let max_age = probe_time(instance.spec(context.release_manager)) * 2;
@@ -81,8 +88,9 @@ impl ServiceController {
         }
     }
 
-    /// Returns when a service that is ready since `ready` is proven. If no node reads the balancer, `return_delay`
-    /// must have passed since it was told to send: a service whose drain was called off has been ready all along.
+    /// Returns when a service that is ready since `ready` is proven. If no node reads the balancer,
+    /// `return_delay` must have passed since it was told to send: a service whose drain was called
+    /// off has been ready all along.
     pub(super) fn proven_at(&self, ready: Instant, spec: Option<&ServiceSpec>) -> Instant {
         let healthy = ready.max(self.active.visits.passed_at()).after(self.assignment.min_healthy);
         let is_unread = self.traffic_update.is_some_and(|(_, update)| {
@@ -94,7 +102,8 @@ impl ServiceController {
         healthy.max(ready.max(self.active.instructed_at).after(return_delay(spec)))
     }
 
-    /// Whether all balancers that are read send to the service again, and its hook has put it into use.
+    /// Whether all balancers that are read send to the service again, and its hook has put it into
+    /// use.
     pub(super) fn receives_traffic(&self, now: Instant) -> bool {
         let is_seen = !self.assignment.watched
             || matches!(
@@ -152,7 +161,8 @@ impl ServiceController {
             && self.active.workers.failure().is_none()
             && self.active.visits.failure().is_none()
         {
-            // The proof is late but valid. After an aborted rollout, nothing else could close this permit.
+            // The proof is late but valid. After an aborted rollout, nothing else could close this
+            // permit.
             self.overdue = None;
             self.enter(ServiceState::Probing { since: context.now, proven: false });
         } else if held.failed
@@ -174,7 +184,8 @@ impl ServiceController {
             context.incarnation.filter(|_| self.take_repeat(context.now))
         {
             let (permit, release, settings) = (held.id, held.release, self.target_settings);
-            // After the boot, the holder goes on under the same permit.
+            // During a shutdown, no failure is reported: after the boot, the holder continues under
+            // the same permit.
             if !self.is_shutting_down {
                 self.propose(ClusterCommand::Fail {
                     permit,

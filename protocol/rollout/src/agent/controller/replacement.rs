@@ -1,4 +1,5 @@
-//! Replacement of the old release by the new one, under a permit that has begun.
+//! Replaces the old release with the new one under a permit that has begun: drain, stop, record,
+//! start.
 
 use crate::agent::service::InstanceProcess;
 use baton_base::failpoint::{self, Failpoint};
@@ -11,7 +12,7 @@ use super::state::{AfterRecording, ServiceState};
 use super::{ControllerContext, ServiceController};
 
 impl ServiceController {
-    /// Chooses the next step by the process that is running.
+    /// Chooses the next step from the process that is running.
     pub(super) fn continue_replacement(&mut self, context: ControllerContext<'_>) {
         (self.overdue, self.left_open) = (None, 0);
         let running = self.active.process.release();
@@ -33,7 +34,8 @@ impl ServiceController {
         let running = self.active.process.release();
         let has_echo = matches!(self.state, ServiceState::Recording(AfterRecording::Move { .. }));
         if running.is_some() && self.assignment.side_by_side.is_some() && !has_echo {
-            // Steps side by side have taken nothing away. The first one that does needs a recent `Begin`, so ask again.
+            // The side-by-side steps took no capacity away. The first step that does needs a recent
+            // `Begin`, so request one again.
             self.enter(ServiceState::Steady);
         } else if running.is_some() && mutant::active(Mutant::DrainLeftOut) {
             self.stop();
@@ -60,13 +62,15 @@ impl ServiceController {
         })
     }
 
-    /// Whether a further attempt needs a new process, because a person may have corrected the configuration since the failure.
+    /// Whether a retry needs a new process, because an admin may have corrected the configuration
+    /// since the failure.
     fn retries_start(&self) -> bool {
         let is_retry = match self.state {
             ServiceState::Recording(AfterRecording::Move { untouched: false, .. }) => {
                 self.assignment.is_retry || self.moving_under().is_some_and(|held| held.failed)
             }
-            // The proof of a process that is ready may be on its way, and would close the permit during the restart.
+            // The proof of a process that is ready may be on its way, and would close the permit
+            // during the restart.
             ServiceState::Failed { .. } => self.active.process.is_failing(),
             _ => false,
         };
@@ -79,7 +83,8 @@ impl ServiceController {
             return;
         }
         let Some(held) = self.moving_under() else {
-            // Closed by this node's proof or by an operator. A new permit in the same update has not begun.
+            // Closed by this node's proof or by an operator. A new permit in the same update has
+            // not begun.
             failpoint::reach(Failpoint::Closed);
             self.enter(ServiceState::Steady);
             (self.target, self.left_open) = (None, 0);
@@ -97,8 +102,8 @@ impl ServiceController {
         }
     }
 
-    /// Whether a later rollout has taken the permit over, and its release has not arrived yet. Any step would end in a failure,
-    /// for which that release would be blamed.
+    /// Whether a later rollout has taken the permit over, and its release has not arrived yet. Any
+    /// step would end in a failure, for which that release would be blamed.
     pub(super) fn awaits_correction(&self, context: ControllerContext<'_>) -> bool {
         let is_moving =
             self.state.is_under_permit() || matches!(self.state, ServiceState::Stopping);

@@ -1,5 +1,9 @@
-//! Settings of the group (rule Settings of `docs/safety.md`). The runtime starts each process with the revision that the log wants, and
-//! tells which one that was. A process with another revision is replaced like one of another release.
+//! Tracks which revision of the group's settings each process runs with (rule Settings of
+//! `docs/safety.md`).
+//!
+//! The runtime starts each process with the revision that the log asks for, and reports which
+//! revision that was. A process with another revision is replaced like a process of another
+//! release.
 
 use crate::agent::report::{ServiceCondition, SettingsReport};
 use crate::agent::service::{InstanceProcess, ServiceEvent};
@@ -12,13 +16,14 @@ use super::assignment::VariableAccess;
 use super::instance::Instance;
 
 impl ServiceController {
-    /// Takes an event about settings from before the controller existed.
+    /// Applies a settings event that arrived before the controller existed.
     pub(in crate::agent) fn replay_settings_event(&mut self, slot: Slot, event: &ServiceEvent) {
         let instance = if slot == self.active.slot { &mut self.active } else { &mut self.spare };
         instance.observe_settings(event);
     }
 
-    /// Whether an instance was last started with other settings than those that `release` is to have.
+    /// Whether an instance was last started with other settings than those that `release` is to
+    /// have.
     pub(super) fn has_other_settings(&self, instance: &Instance, release: ReleaseId) -> bool {
         instance.revision != self.assignment.settings.for_release(release)
     }
@@ -28,7 +33,8 @@ impl ServiceController {
         matches!(instance.process, InstanceProcess::Running { release, .. } if self.has_other_settings(instance, release))
     }
 
-    /// Whether the service has missed a change of the settings, and could start with the present ones.
+    /// Whether the service has missed a change of the settings, and could start with the current
+    /// ones.
     pub(super) fn has_missed_settings(&self, release: ReleaseId) -> bool {
         self.has_other_settings(&self.active, release)
             && self.assignment.access == VariableAccess::Open

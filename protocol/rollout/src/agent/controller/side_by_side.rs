@@ -1,6 +1,8 @@
-//! Replacement side by side: the new release is proven in the spare slot, and then the slots change roles.
+//! Side-by-side replacement: the new release is proven in the spare slot, and then the slots swap
+//! roles, which is called the shift.
 //!
-//! The old instance goes on serving through both steps. `spare` takes it out of use afterward.
+//! The old instance keeps serving through both steps. The `spare` module takes it out of use
+//! afterward.
 
 use crate::cluster::command::{CloseProof, ClusterCommand};
 use crate::slot::SideBySide;
@@ -19,7 +21,8 @@ use super::withdrawal::ServiceUsage;
 use super::{ControllerContext, ServiceController};
 
 impl ServiceController {
-    /// Returns whether the target starts in the spare slot. Otherwise it takes the place of the active instance.
+    /// Returns whether the target starts in the spare slot. Otherwise it takes the place of the
+    /// active instance.
     pub(super) fn goes_side_by_side(&self) -> bool {
         let is_failing = self.active.process.is_failing();
         match self.assignment.side_by_side {
@@ -45,7 +48,8 @@ impl ServiceController {
             && !self.runs_other_settings(&self.spare)
     }
 
-    /// Begins to prepare the target. A spare that already runs it is used, unless the permit demands a restart.
+    /// Begins to prepare the target. A spare that already runs it is used, unless the permit
+    /// demands a restart.
     pub(super) fn prepare(&mut self, context: ControllerContext<'_>) {
         let cleared = self.is_spare_usable();
         self.spare.restart.reset();
@@ -111,7 +115,7 @@ impl ServiceController {
         has_failed.then(|| self.spare.hook_error().unwrap_or_else(|| self.spare.timeout_reason()))
     }
 
-    /// Returns whether anything is known that would lead the users to the other slot.
+    /// Returns whether a known balancer or a shared socket can send the users to the other slot.
     pub(super) fn can_shift(&self, context: ControllerContext<'_>) -> bool {
         match self.assignment.side_by_side {
             None => false,
@@ -167,7 +171,8 @@ impl ServiceController {
             .filter(|release| may_follow && self.journal.installed != Some(*release))
     }
 
-    /// Follows a switch in the log, and returns whether it did. This takes nothing away, and needs no permit.
+    /// Follows a switch in the log, and returns whether it did. This takes no capacity away, so it
+    /// needs no permit.
     pub(super) fn try_follow_switch(&mut self, context: ControllerContext<'_>) -> bool {
         let is_due = self.usage == ServiceUsage::InUse
             && !self.runs_other_settings(&self.spare)
@@ -178,8 +183,8 @@ impl ServiceController {
         is_due
     }
 
-    /// Makes the spare the active instance. The balancers hear of it when the journal is on disk: after a crash before
-    /// that, the old instance is still the only one in use.
+    /// Makes the spare the active instance. The balancers hear of it when the journal is on disk:
+    /// after a crash before that, the old instance is still the only one in use.
     fn shift(&mut self) {
         self.outputs.push_back(self.spare.action(ServiceAction::WatchConnections(false)));
         core::mem::swap(&mut self.active, &mut self.spare);
@@ -193,8 +198,8 @@ impl ServiceController {
             core::mem::replace(&mut self.journal.installed, self.active.process.release());
         self.journal.weight = self.assigned_weight();
         if self.shares_socket() {
-            // The new instance was proven on a socket of its own. It gets the shared one at its next start, and from then on
-            // it speaks for the server.
+            // The new instance was proven on a private socket. It gets the shared socket at its
+            // next start, and from then on its state represents the server.
             (self.spare.instruction, self.spare.hook) = (None, None);
             self.record(AfterRecording::Start);
         } else {

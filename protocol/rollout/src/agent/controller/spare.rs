@@ -1,9 +1,11 @@
-//! Spare slot: holds an instance before and after its time in service (rule Handover of `docs/safety.md`).
+//! The spare slot, which holds an instance before and after its time in service (rule Handover of
+//! `docs/safety.md`).
 //!
 //! ```text
 //! InUse → Draining → Idle ⇄ Retiring
 //! ```
-//! No step is stored. After a restart of the daemon, a running spare counts as in use until the opposite is seen.
+//! These states are not stored. After a restart of the daemon, a running spare counts as in use
+//! until it is seen not to be.
 
 use crate::agent::balancer::InstanceTraffic;
 use crate::agent::report::{ServiceCondition, SpareReport};
@@ -19,7 +21,6 @@ use super::state::ServiceState;
 use super::withdrawal::ServiceUsage;
 use super::{ControllerContext, ServiceController};
 
-/// Step of the spare slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SpareState {
     /// The instance may get requests.
@@ -101,7 +102,8 @@ impl ServiceController {
             self.spare_state = SpareState::Idle { since: context.now };
             return;
         }
-        // A drain would let clients with a cookie reach an instance that may never have been in use.
+        // A drain would let clients with a cookie reach an instance that may never have been in
+        // use.
         self.instruct_spare(
             context,
             if self.spare.is_instructed(&BalancerInstruction::Up) {
@@ -123,7 +125,8 @@ impl ServiceController {
         if let DrainProgress::Ended { left_open } = drain.progress {
             self.left_open = left_open;
         }
-        // A crashed instance is drained as well. Otherwise its successor could get requests that were meant for it.
+        // A crashed instance is drained as well. Otherwise its successor could get requests that
+        // were meant for it.
         let is_stopped = self.spare.process.release().is_none();
         if matches!(drain.progress, DrainProgress::Ended { .. })
             || (is_stopped && (drain.is_cut_off() || self.journal.spare.is_none()))
@@ -144,7 +147,7 @@ impl ServiceController {
     fn supervise_spare(&mut self, context: ControllerContext<'_>) {
         let desired = self.desired_spare(context.now);
         let is_off = matches!(self.spare.process, InstanceProcess::SwitchedOff { .. });
-        // A switch back to it would bring a password that has been replaced.
+        // Switching back to an outdated spare could bring back a password that has been replaced.
         let is_outdated = self.runs_other_settings(&self.spare);
         if is_outdated || self.spare_release().map_or(is_off, |release| Some(release) != desired) {
             // If the active instance has failed since it took over, the rollback needs this one.
@@ -171,7 +174,8 @@ impl ServiceController {
         self.persist();
     }
 
-    /// Returns the release that the spare slot is to run. Only a permit or a switch brings a new one there.
+    /// Returns the release that the spare slot is to run. Only a permit or a switch brings a new
+    /// one there.
     fn desired_spare(&self, now: Instant) -> Option<ReleaseId> {
         if self.is_changing_port(self.spare.slot)
             && (self.is_spare_empty() || self.is_spare_dispensable())
@@ -185,7 +189,8 @@ impl ServiceController {
             .or(self.spare_release().filter(|release| self.keeps_spare(now, *release)))
     }
 
-    /// Whether the spare may give way to a new port: it fails, or is only kept for a quick rollback.
+    /// Whether the spare may give way to a new port: it fails, or is only kept for a quick
+    /// rollback.
     fn is_spare_dispensable(&self) -> bool {
         self.spare.process.is_failing()
             || (self.assignment.attempt.is_none() && self.switched_to().is_none())

@@ -1,11 +1,12 @@
 //! States of a service controller, and every transition between them.
 //!
 //! ```text
-//! Steady → Asking → Recording → Draining → Stopping → Recording → Starting → Probing → Steady
-//!                                   ╰──────────────╴ Failed ╶───────────────────╯
-//! side by side:     Recording → Preparing → Recording → Probing → Steady
+//! Steady → Requesting → Recording → Draining → Stopping → Recording → Starting → Probing → Steady
+//!                                       ╰──────────────╴ Failed ╶───────────────────╯
+//! side by side:         Recording → Preparing → Recording → Probing → Steady
 //! ```
-//! [`ServiceState::may_become`] has the complete list. Every change of state passes [`ServiceController::enter`].
+//! [`ServiceState::may_become`] has the complete list. Every change of state goes through
+//! [`ServiceController::enter`].
 
 use baton_base::assertion;
 use baton_base::backoff::Backoff;
@@ -15,12 +16,11 @@ use baton_base::time::Instant;
 use super::drain::Drain;
 use super::{ControllerContext, ServiceController};
 
-/// Step of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ServiceState {
     /// Nothing is under way: the service is supervised, or waits for a permit.
     Steady,
-    /// The holder of a permit asks the log whether it may begin.
+    /// The holder of a permit waits for the log to confirm its `Begin`.
     Requesting {
         permit: PermitId,
         nonce: Nonce,
@@ -29,7 +29,7 @@ pub(super) enum ServiceState {
         /// Time of the first request with this nonce.
         since: Instant,
         retry_at: Instant,
-        /// Rejections by the leader.
+        /// Backoff after rejections by the leader.
         rejections: Backoff,
     },
     /// The journal is on its way to the disk.
@@ -55,7 +55,7 @@ pub(super) enum ServiceState {
     /// The holder could not bring the target release into service.
     Failed {
         reason: String,
-        /// Whether the log has the failure. When the log forgets it again, the holder tries once more.
+        /// Whether the log records the failure. When the log clears it, the holder tries again.
         is_logged: bool,
     },
 }
@@ -63,7 +63,7 @@ pub(super) enum ServiceState {
 /// Step that follows once the journal is on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AfterRecording {
-    /// Ask whether the permit may begin.
+    /// Request to begin under the permit.
     Request,
     /// Count the running release as the installed one.
     Adopt,
@@ -80,8 +80,9 @@ pub(super) enum AfterRecording {
 }
 
 impl ServiceState {
-    /// Returns whether `next` may follow. The holder of a permit reaches the disruptive states only through
-    /// [`AfterRecording::Move`]. A new member needs no permit, and stops or starts its service from `Steady`.
+    /// Returns whether `next` may follow. The holder of a permit reaches the disruptive states only
+    /// through [`AfterRecording::Move`]. A new member needs no permit, and stops or starts its
+    /// service from `Steady`.
     fn may_become(&self, next: &Self) -> bool {
         use AfterRecording::{Adopt, Move, Request, Shift, Start};
         let next_is_steady = matches!(next, Self::Steady);
@@ -139,7 +140,7 @@ impl ServiceState {
         )
     }
 
-    /// Whether the service is meant to run, so that its end is a failure.
+    /// Whether the service is meant to run, so that an exit is a failure.
     pub(super) fn should_run(&self) -> bool {
         match self {
             Self::Steady
@@ -210,7 +211,6 @@ impl ServiceController {
         });
     }
 
-    /// Enters a state.
     pub(super) fn enter(&mut self, next: ServiceState) {
         assertion::invariant(self.state.may_become(&next), || {
             format!("the service of {} goes from {:?} to {next:?}", self.group, self.state)

@@ -1,4 +1,5 @@
-//! Supervision without a permit: keeps the service running, and installs the release of a new member.
+//! Supervision without a permit: keeps the service running, installs the release of a new member,
+//! and enrolls that member in the log once it is available.
 
 use crate::agent::journal::{Journal, JournalStep};
 use crate::agent::service::InstanceProcess;
@@ -25,10 +26,10 @@ impl ServiceController {
         if let Some(held) = self.assignment.held.clone() {
             return self.advance_permit(context, &held);
         }
-        // Until the log has confirmed this incarnation, its state is old: a permit may have come since, and the node
-        // may count by now.
+        // Until the log has confirmed this incarnation, its state is stale: a permit may have been
+        // granted since, and the node may already count in its group.
         if context.incarnation.is_some() {
-            // The permit is closed, so nothing is asked or begun under it.
+            // The permit is closed, so the journal must not show a request or a move under it.
             let journal = Journal {
                 step: JournalStep::Nothing,
                 weight: self.active.weight,
@@ -85,7 +86,8 @@ impl ServiceController {
         let Some(desired) = desired else { return false };
         let is_new = self.assignment.member_state == MemberState::New;
         let other_runs = self.active.process.release().is_some_and(|release| release != desired);
-        // A service that works may have users already, as after its adoption. It gets new settings under a permit.
+        // A service that works may have users already, as after its adoption. It gets new settings
+        // under a permit.
         let restart_may_help = self.active.process.is_failing()
             && (self.has_other_settings(&self.active, desired)
                 || (self.assignment.is_retry && self.active.may_be_outdated()));
@@ -107,11 +109,12 @@ impl ServiceController {
         true
     }
 
-    /// Records the running release as installed. A journal from a restored disk names an older release, which would be
-    /// started after the next crash.
+    /// Records the running release as installed. A journal from a restored disk names an older
+    /// release, which would be started after the next crash.
     fn try_adopt_running(&mut self, context: ControllerContext<'_>) -> bool {
         let InstanceProcess::Running { release, .. } = self.active.process else { return false };
-        // A new member may only run the release that it is to install, for example that of an adopted service.
+        // A new member may only run the release that it is to install, for example that of an
+        // adopted service.
         let is_new = self.assignment.member_state == MemberState::New;
         let is_other = is_new && self.assignment.installable != Some(release);
         let known = self.journal.installed == Some(release);
@@ -142,6 +145,7 @@ impl ServiceController {
         }
     }
 
+    /// Whether the log's record of this service's changed settings differs from the facts.
     fn is_outdated_unrecorded(&self) -> bool {
         let running = matches!(self.active.process, InstanceProcess::Running { .. });
         running && self.outdated() != self.assignment.outdated

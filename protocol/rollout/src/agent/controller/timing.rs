@@ -1,4 +1,5 @@
-//! Moments at which the clock alone changes something.
+//! Timers of a service controller: when it must wake up without any input, when a step times out,
+//! and when a proposal is repeated.
 
 use core::time::Duration;
 
@@ -14,7 +15,7 @@ use super::{ControllerContext, ServiceController};
 /// Time for one probe of a service, unless its definition says otherwise.
 const DEFAULT_PROBE_DURATION: Duration = Duration::from_secs(3);
 
-/// Pause before the same request or proof is sent again, until the log shows it.
+/// Interval at which a proposal is sent again, until the log shows it.
 pub(in crate::agent) const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns how long one probe takes: its interval and its timeout.
@@ -28,7 +29,8 @@ impl ServiceController {
         self.wake_at
     }
 
-    /// Returns the next time at which the clock alone changes something. Earlier moments were just handled.
+    /// Returns the next time at which the clock alone changes something. Earlier moments were just
+    /// handled.
     pub(super) fn next_wake(&self, context: ControllerContext<'_>) -> Option<Instant> {
         let spec = self.target_spec(context.release_manager);
         let moments = match &self.state {
@@ -88,7 +90,8 @@ impl ServiceController {
         moments.flatten().filter(|moment| *moment > context.now).min()
     }
 
-    /// Whether the deadline of the current step has passed, and one more probe had its time since.
+    /// Whether the deadline of the current step has passed, and there was time for one more probe
+    /// since.
     pub(super) fn has_timed_out(
         &mut self,
         now: Instant,
@@ -101,11 +104,14 @@ impl ServiceController {
         self.overdue.is_some() && now >= self.timeout_at(deadline, probe_duration)
     }
 
-    /// Returns when a step is overdue. A machine that slept through the deadline gets time for one more probe.
+    /// Returns when a step is overdue. A machine that slept through the deadline gets time for one
+    /// more probe.
     pub(super) fn timeout_at(&self, deadline: Instant, probe_duration: Duration) -> Instant {
         self.overdue.map_or(deadline, |seen| seen.after(probe_duration))
     }
 
+    /// Returns whether a proposal may be sent now. If so, the next one must wait for
+    /// [`REPEAT_INTERVAL`].
     pub(super) fn take_repeat(&mut self, now: Instant) -> bool {
         let due = now >= self.repeat_at;
         if due {

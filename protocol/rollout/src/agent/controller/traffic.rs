@@ -1,4 +1,5 @@
-//! Traffic of a service: what its balancers are told, and what they are seen to do.
+//! Traffic of a service: the instructions that its balancers get, and what the leader reports that
+//! they actually do.
 
 use crate::agent::balancer::{InstanceTraffic, TrafficUpdate};
 use crate::agent::releases::ReleaseManager;
@@ -13,8 +14,11 @@ use super::withdrawal::ServiceUsage;
 use super::{ControllerContext, ServiceController};
 
 impl ServiceController {
-    /// Tells the balancers to send clients with a cookie elsewhere, if only these are left. Returns whether they were told
-    /// just now. Other drains do without this step, because HAProxy can be set to cut running requests at it.
+    /// Instructs the balancers to move sticky clients elsewhere, if only those are left. Returns
+    /// whether this call gave the instruction.
+    ///
+    /// Other drains skip this step, because HAProxy can be configured to cut running requests at
+    /// that point.
     pub(super) fn move_sticky_clients(&mut self, context: ControllerContext<'_>) -> bool {
         let is_due = self.traffic(&self.active, context.now) == InstanceTraffic::Sticky
             && !self.active.is_instructed(&BalancerInstruction::Out);
@@ -24,7 +28,8 @@ impl ServiceController {
         is_due
     }
 
-    /// Returns the traffic since the last instruction to the balancers; unknown without a recent update.
+    /// Returns the traffic since the last instruction to the balancers; unknown without a recent
+    /// update.
     pub(super) fn traffic(&self, instance: &Instance, now: Instant) -> InstanceTraffic {
         let instructed_in =
             instance.instruction.as_ref().map(|(_, round)| *round).unwrap_or_default();
@@ -39,7 +44,7 @@ impl ServiceController {
         }
     }
 
-    /// Whether anything is known that follows the instructions to the balancers.
+    /// Whether any balancer or hook is known to follow this node's instructions.
     pub(super) fn is_balanced(&self, release_manager: &ReleaseManager) -> bool {
         self.assignment.watched
             || self.assignment.has_hooks
@@ -47,13 +52,13 @@ impl ServiceController {
                 && !self.is_checked_as_whole
     }
 
-    /// Handles a traffic update from the leader.
     pub fn on_traffic_update(&mut self, context: ControllerContext<'_>, update: TrafficUpdate) {
         self.traffic_update = Some((context.now, update));
         self.advance(context);
     }
 
-    /// Instructs the balancers. During maintenance, and for a stale service after it, they are never told to send.
+    /// Instructs the balancers. During maintenance, and for a stale service after it, they are
+    /// never told to send.
     pub(super) fn instruct_balancer(
         &mut self,
         now: Instant,

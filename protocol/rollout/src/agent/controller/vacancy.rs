@@ -1,7 +1,8 @@
-//! Moments at which no user depends on a slot: it takes a new port then, or its server leaves the group (rules Ports and Leaving of
-//! `docs/safety.md`).
+//! A slot is vacant when no user depends on it. Only then may it change its port, or its server
+//! leave the group (rules Ports and Leaving of `docs/safety.md`).
 //!
-//! A port comes with a new daemon, which goes on under the same permit as after a crash. Until then, nothing starts in the slot.
+//! A new port takes effect with a restart of the daemon, which continues under the same permit as
+//! after a crash. Until then, nothing starts in the slot.
 
 use crate::agent::balancer::InstanceTraffic;
 use crate::agent::service::InstanceProcess;
@@ -15,7 +16,7 @@ use super::state::ServiceState;
 use super::{ControllerContext, ServiceController};
 
 impl ServiceController {
-    /// Whether a slot is to get another port, or to go.
+    /// Whether a slot must get another port, or be removed.
     pub(super) fn is_changing_port(&self, slot: Slot) -> bool {
         slot.pick(self.assignment.moving_slots)
     }
@@ -27,12 +28,14 @@ impl ServiceController {
                 || (self.is_changing_port(self.active.slot) && !self.loses_active_slot()))
     }
 
-    /// Whether the users must first move to the other slot, because this one is to go.
+    /// Whether the users must first move to the other slot, because the active one is being
+    /// removed.
     fn loses_active_slot(&self) -> bool {
         self.active.slot == Slot::Second && self.assignment.loses_second_port
     }
 
-    /// Whether the holder takes the port before it begins. The web server of files has both ports open, so that takes nothing away.
+    /// Whether the holder changes its port before it begins. For a release without a process, the
+    /// web server has both ports open, so the change takes no capacity away.
     pub(super) fn awaits_port_of_files(&self) -> bool {
         self.is_changing_port(self.active.slot)
             && self.files.switches_to.is_some()
@@ -58,7 +61,7 @@ impl ServiceController {
         match self.state {
             _ if self.loses_active_slot() => false,
             ServiceState::Vacant => true,
-            // The new port does not work, and a person has corrected it.
+            // The new port does not work, and an admin has corrected it.
             ServiceState::Failed { .. } => {
                 self.active.process.is_failing()
                     || (gets_nothing && self.active.ready_since().is_none())

@@ -1,9 +1,12 @@
-//! Visits of a service: the old instance before the drain, and the new one before it gets users (rules Visit and Reach of
-//! `docs/safety.md`).
+//! Schedules and evaluates visits, in which the node requests a service's pages as a browser would
+//! (rules Visit and Reach of `docs/safety.md`).
+//!
+//! The old instance is visited before the drain, as a baseline. The new instance is visited before
+//! it gets users, and goes through these states:
 //!
 //! ```text
-//! Open → Passed
-//!   ╰─→ Doubted → Failed
+//! Pending → Passed
+//!    ╰─→ Doubted → Failed
 //! ```
 
 use core::net::IpAddr;
@@ -31,15 +34,16 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_base::time::Instant;
 
-/// Time that a cold instance gets once its failure is known to be its own. Files do not warm up, and have users meanwhile.
+/// Time that a cold instance gets to warm up, once its failure is known not to be shared. A release
+/// without a process gets less: it does not warm up, and it has users meanwhile.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 const FILES_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// Pause between two visits, and the same while a failure is shared.
+/// Delay between two visits. It is longer while other servers share the failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SHARED_RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// Findings of one kind that are told, and the length of each.
+/// Maximum number of reported problems of one kind, and the maximum length of each.
 const PROBLEMS_MAX: usize = 3;
 const PROBLEM_BYTES_MAX: usize = 300;
 
@@ -57,7 +61,7 @@ pub(super) enum VisitState {
     Failed(String),
 }
 
-/// Knowledge of whether a failure is the instance's own.
+/// Whether a failure is specific to this instance, or shared with other servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FailureScope {
     Unknown,
@@ -65,7 +69,6 @@ pub(super) enum FailureScope {
     LocalSince(Instant),
 }
 
-/// Visit that the runtime makes at the moment.
 #[derive(Clone, Copy, Debug)]
 struct RunningVisit {
     number: u64,
@@ -89,14 +92,13 @@ pub(super) struct InstanceVisits {
     local_address: Option<IpAddr>,
     /// Reason why the process counts as not ready, whatever its probe says.
     unreachable_reason: Option<String>,
-    /// Whether the next start is one that the supervisor makes by itself.
+    /// Whether the next start is an automatic restart by the supervisor.
     has_crashed: bool,
 }
 
 /// Visits of one service.
 #[derive(Debug, Default)]
 pub(super) struct ServiceVisits {
-    /// Number of the last order.
     last_number: u64,
     /// Visit of the old instance under a permit.
     baseline: Option<(PermitId, VisitResult)>,
@@ -104,20 +106,22 @@ pub(super) struct ServiceVisits {
     next_recheck_at: Instant,
     warnings: Option<(RolloutId, Vec<String>)>,
     redirects_since: Option<RolloutId>,
-    /// Pages that were out of order when this server arrived in the last rollout. They say nothing about another server.
+    /// Pages that were already broken when this server was updated in the last rollout. They say
+    /// nothing about another server.
     broken_on_arrival: Vec<String>,
-    /// Files that the instances need not have.
+    /// Files that the real site serves by itself, so that the instances need not have them.
     served_by_site: BTreeSet<String>,
     is_on: bool,
     lacks_page: bool,
 }
 
 impl InstanceVisits {
-    /// Follows an event of the runtime. Returns another one if that is to take its place.
+    /// Handles an event of the runtime. Returns an event that must replace it, if any.
     pub(super) fn observe(&mut self, event: &ServiceEvent) -> Option<ServiceEvent> {
         match event {
             ServiceEvent::Ending { .. } | ServiceEvent::Crashed { .. } => self.has_crashed = true,
-            // A page that ends the process must not give the release new time again and again.
+            // A page that crashes the process must not restart the release's grace period each
+            // time.
             ServiceEvent::Started { .. }
                 if self.has_crashed && !matches!(self.state, VisitState::Passed(_)) =>
             {
@@ -138,7 +142,7 @@ impl InstanceVisits {
         None
     }
 
-    /// Forgets a failure, because a person wants another try.
+    /// Forgets a failure, because an admin wants another attempt.
     pub(super) fn clear_failure(&mut self) {
         self.unreachable_reason = None;
         if matches!(self.state, VisitState::Failed(_)) {
@@ -176,7 +180,8 @@ impl InstanceVisits {
 }
 
 impl ServiceController {
-    /// Returns the pages that a visit asks for; `None` if there is none, as for a service that does not speak HTTP.
+    /// Returns the pages to request; `None` if there is no visit, for example because the service
+    /// does not speak HTTP.
     fn pages(&self, release_manager: &ReleaseManager) -> Option<Vec<String>> {
         let held = self.assignment.held.as_ref().map(|it| it.release);
         let spec = release_manager.service(held.or(self.assignment.target)?)?;
@@ -191,7 +196,8 @@ impl ServiceController {
         if slot == self.active.slot { &mut self.active } else { &mut self.spare }
     }
 
-    /// Returns the instance that runs the release of the permit, or the first release of a new member.
+    /// Returns the instance that runs the release of the permit, or the first release of a new
+    /// member.
     fn new_instance(&self) -> Option<&Instance> {
         let Some(held) = self.moving_under() else {
             let is_first = self.assignment.member_state == MemberState::New
@@ -220,7 +226,8 @@ impl ServiceController {
             && !mutant::active(Mutant::VisitIgnored)
     }
 
-    /// Visits the instance that a permit is about to replace. Returns whether that is done, or not needed.
+    /// Visits the instance that a permit is about to replace. Returns whether that is done, or not
+    /// needed.
     pub(super) fn has_visited_old(
         &mut self,
         context: ControllerContext<'_>,
@@ -263,7 +270,7 @@ impl ServiceController {
         }
     }
 
-    /// Orders a visit, unless one runs.
+    /// Starts a visit, unless one is running.
     fn start_visit(&mut self, now: Instant, slot: Slot, pages: Vec<String>, purpose: VisitPurpose) {
         let number = self.visits.last_number + 1;
         let running = &mut self.instance_in(slot).visits.running;
@@ -281,7 +288,6 @@ impl ServiceController {
         self.outputs.push_back(action);
     }
 
-    /// Takes the result of a visit.
     pub(super) fn on_visited(
         &mut self,
         context: ControllerContext<'_>,
@@ -386,7 +392,6 @@ impl ServiceController {
         }
     }
 
-    /// Handles a word of the leader.
     pub fn on_visit_message(&mut self, context: ControllerContext<'_>, message: VisitMessage) {
         let new = self.new_instance().map(|it| it.slot);
         match (message, new) {
@@ -452,7 +457,7 @@ impl ServiceController {
     }
 }
 
-/// Returns the first findings, and the number of the others.
+/// Returns the first few problems, followed by a count of the rest.
 fn summarize(problems: &[String]) -> Vec<String> {
     let more = problems.len().saturating_sub(PROBLEMS_MAX);
     let first = problems.iter().take(PROBLEMS_MAX).map(|it| text::shorten(it, PROBLEM_BYTES_MAX));

@@ -8,7 +8,8 @@ use super::spare::SpareState;
 use super::{ControllerContext, ServiceController};
 
 impl ServiceController {
-    /// Continues with the weight of the previous incarnation. The log on this node's disk may be older than the rollout.
+    /// Continues with the weight of the previous incarnation. The log on this node's disk may be
+    /// older than the rollout.
     pub(super) fn restore_weight(&mut self) {
         if !mutant::active(Mutant::WeightForgotten) {
             self.set_weight(self.journal.weight);
@@ -28,7 +29,8 @@ impl ServiceController {
         }
     }
 
-    /// Returns the weight with which the spare serves those users of this server that the canary in the active slot is not to get.
+    /// While a canary runs in the active slot, returns the weight with which the spare serves this
+    /// server's remaining users.
     pub(super) fn spare_weight_beside_canary(&self) -> Option<Weight> {
         let is_stable = |stage: &CanaryStage| {
             self.spare.process.release() == Some(stage.stable) && !self.spare.process.is_failing()

@@ -1,4 +1,4 @@
-//! Withdrawal of a service from its balancers for the time of maintenance. The service itself goes on running.
+//! Withdraws a service from its balancers during maintenance. The service itself keeps running.
 
 use core::time::Duration;
 
@@ -12,12 +12,13 @@ use super::output::{BalancerInstruction, ServiceAction};
 use super::state::{AfterRecording, ServiceState};
 use super::{ControllerContext, ServiceController};
 
-/// Use of a service by its balancers, as far as maintenance decides about it.
+/// Whether maintenance lets the balancers use a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceUsage {
     /// Balancers send requests while the service is ready.
     InUse,
-    /// An earlier incarnation may have withdrawn the service. Its balancers are not told to send again.
+    /// An earlier incarnation may have withdrawn the service. Its balancers are not told to send
+    /// again.
     Undecided,
     /// Balancers send no new requests.
     Withdrawn,
@@ -58,11 +59,13 @@ impl ServiceController {
         self.withdrawal.is_some() && self.open_withdrawal().is_none() && !self.is_spare_balanced()
     }
 
-    /// Returns whether the service is proven ready, and used by its balancers again. A service that does not count for
-    /// its group is not waited for. `was_withdrawn` says whether the maintenance has taken the services out.
+    /// Returns whether the service is proven ready, and used by its balancers again. A service that
+    /// does not count for its group is not waited for. `was_withdrawn` says whether the maintenance
+    /// has taken the services out.
     pub fn is_restored(&self, context: ControllerContext<'_>, was_withdrawn: bool) -> bool {
         let spec = self.active.spec(context.release_manager);
-        // A service that has run all along may be about to restart, so only the time since its return counts.
+        // A service that has run all along may be about to restart, so only the time since its
+        // return counts.
         let ready = self.installed_ready_since().map(|ready| ready.max(self.active.instructed_at));
         let proven = ready.is_some_and(|ready| {
             context.now >= self.proven_at(ready, spec)
@@ -70,19 +73,21 @@ impl ServiceController {
                     && self.assignment.has_external_balancer
                     && context.now < ready.after(self.time_to_return(context)))
         });
-        // A server that has missed a switch shifts as it returns. Its balancers know nothing of the new slot yet.
+        // A server that has missed a switch shifts as it returns. Its balancers know nothing of the
+        // new slot yet.
         let is_shifting = self.state == ServiceState::Recording(AfterRecording::Shift);
         let is_used = self.usage == ServiceUsage::InUse
             && !is_shifting
             && !self.stays_withdrawn()
             && self.state != ServiceState::Stopping
             && self.receives_traffic(context.now);
-        // An absent server counts again as soon as the leader hears of it.
+        // An absent member is waited for, because it counts again as soon as the leader hears from
+        // it.
         matches!(self.assignment.member_state, MemberState::New | MemberState::Quarantined)
             || (proven && is_used)
     }
 
-    /// Returns the time that a balancer which no node reads needs to take this server back.
+    /// Returns the time that an unmonitored balancer needs to take this server back.
     pub fn time_to_return(&self, context: ControllerContext<'_>) -> Duration {
         let spec = self.active.spec(context.release_manager);
         match (self.assignment.has_external_balancer, self.assignment.watched) {

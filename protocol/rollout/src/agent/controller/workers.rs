@@ -1,7 +1,8 @@
-//! Workers of a service: processes of its release that get no requests.
+//! Health of a service's workers: background processes of its release that get no requests.
 //!
-//! A permit closes only when they have run for `min_healthy`. A later failure is reported, but takes no server out of use: a
-//! broken queue would otherwise take down all web servers at once.
+//! A permit closes only after the workers have run for `min_healthy`. A later failure is reported,
+//! but takes no server out of use: a broken queue would otherwise take down all web servers at
+//! once.
 
 use core::time::Duration;
 
@@ -22,7 +23,8 @@ pub(super) enum WorkerHealth {
     Proven,
     Unproven {
         running_since: Option<Instant>,
-        /// Last failure. A worker that crashes again and again also runs now and then.
+        /// Last failure. It is kept while the workers run, because a worker in a crash loop also
+        /// runs now and then.
         failure: Option<String>,
     },
 }
@@ -70,13 +72,15 @@ impl WorkerHealth {
 /// Time within which a second failure shows that the workers keep failing.
 const REPEATED_FAILURE_WINDOW: Duration = Duration::from_secs(300);
 
-/// Failures of workers that run for a while in between. They are reported, and decide nothing.
+/// Detects workers that keep failing, but run for a while in between. This is only reported, and
+/// affects no decision.
 #[derive(Debug, Default)]
 pub(super) struct RecurringWorkerFailures {
     /// Last time at which they were seen to have failed.
     failed_at: Option<Instant>,
     has_run_since: bool,
-    /// Repeated failure, and the time until which the next one is to be expected.
+    /// Reason of the recurring failure, and the time at which it expires unless another failure
+    /// follows.
     repeated: Option<(String, Instant)>,
 }
 
@@ -105,7 +109,8 @@ impl RecurringWorkerFailures {
 }
 
 impl ServiceController {
-    /// Returns the status of a new member whose workers are not proven. An installation has no permit that could fail.
+    /// Returns the status of a new member whose workers are not proven. An installation has no
+    /// permit that could fail.
     pub(super) fn worker_condition(&self) -> Option<ServiceCondition> {
         let workers = &self.active.workers;
         let waits = self.assignment.member_state == MemberState::New && !workers.is_proven();

@@ -1,4 +1,4 @@
-//! End of a drain while connections stay open, with the default timeout of 30 s.
+//! Tests of how a drain ends while connections stay open. The default timeout is 30 s.
 
 use super::holder::{Holder, PERMIT};
 use super::web;

@@ -1,4 +1,5 @@
-//! Node that holds a permit or is about to, with the disk and the service of its agent.
+//! Test harness for a node that holds a permit or is about to. It plays the log, the disk and the
+//! service for one agent, and records the agent's outputs.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -88,7 +89,7 @@ pub(super) struct Holder {
     is_healthy: bool,
     /// Result of each check of a release.
     pub(super) damage: Option<String>,
-    /// Journals to write, in order, except those that only record a question.
+    /// Pending journal writes, in order, except those that only record a request to begin.
     pub(super) journals: Vec<(WriteToken, Journal)>,
     request_writes: Vec<WriteToken>,
     /// Open permit for maintenance.
@@ -106,7 +107,7 @@ impl Holder {
         Self::with_spec(begun, None)
     }
 
-    /// Creates the same node with a service definition.
+    /// Like [`Self::new`], with a service definition.
     pub(super) fn with_spec(begun: Option<PermitId>, service: Option<&ServiceSpec>) -> Self {
         Self::with_journal_step(begun.map_or(JournalStep::Nothing, JournalStep::Begun), service)
     }
@@ -231,6 +232,7 @@ impl Holder {
         }
     }
 
+    /// Passes the current assignment and maintenance permit to the agent.
     pub(super) fn sync_log(&mut self) {
         let desired = DesiredState {
             incarnation: Some(self.incarnation),
@@ -246,7 +248,7 @@ impl Holder {
         self.persist_request();
     }
 
-    /// Confirms that the question is on disk.
+    /// Confirms that the request to begin is on disk.
     pub(super) fn persist_request(&mut self) {
         for token in core::mem::take(&mut self.request_writes) {
             self.handle(Input::Persisted(token));
@@ -290,7 +292,8 @@ impl Holder {
         self.handle(Input::Service(Slot::First.with_name(&web()), failure));
     }
 
-    /// Reports open connections. The newest one may have come this many seconds ago, during the drain.
+    /// Reports open connections. `newest` is the age in seconds of the newest one, if it arrived
+    /// during the drain.
     pub(super) fn report_connections(&mut self, open: u32, newest: Option<u64>) {
         let count =
             Connections { open, newest: newest.map(Duration::from_secs), last_request: None };
@@ -362,7 +365,7 @@ impl Holder {
         self.proposals.iter().any(ready)
     }
 
-    /// Returns the release and the `Begin` named when the permit was given back.
+    /// Returns the release and the nonce of a proposed `CloseProof::Serves`.
     pub(super) fn closed_as_serving(&self) -> Option<(ReleaseId, Nonce)> {
         self.proposals.iter().find_map(|command| match command {
             ClusterCommand::Close { proof: CloseProof::Serves { release, begun }, .. } => {

@@ -1,4 +1,4 @@
-//! A server that fails its probe while no other one could take its users.
+//! Tests of a server that fails its probe while no other server could take its users.
 
 use super::holder::Holder;
 use super::web;

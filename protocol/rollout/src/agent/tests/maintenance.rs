@@ -1,4 +1,5 @@
-//! Maintenance of a server: its services leave their balancers before the work, and return after it.
+//! Tests of a server's maintenance: its services leave their balancers before the work, and return
+//! after it.
 
 use super::holder::{EARLIER, Holder, INCARNATION, PERMIT};
 use super::web;
@@ -22,7 +23,7 @@ impl Holder {
         self.sync_log();
     }
 
-    /// Lets the log answer the last request to begin.
+    /// Lets the log confirm the last request to begin.
     fn echo_maintenance_begin(&mut self) {
         let nonce = self.begin_nonce().unwrap();
         self.set_maintenance(

@@ -1,4 +1,5 @@
-//! Behavior of a holder under a permit.
+//! Tests of a permit holder: the handshake to begin, recovery from crashes and restored disks, and
+//! the proof of readiness.
 
 use core::time::Duration;
 
@@ -71,8 +72,8 @@ fn replacement_permit_needs_its_own_request() {
     assert!(holder.begin_nonce().is_some());
 }
 
-/// The disk was copied before the permit began, and restored afterwards. The next incarnation has the same number as
-/// after a crash before that step.
+/// The disk was copied before the permit began, and restored afterwards. The next incarnation has
+/// the same number as after a crash before that step.
 #[test]
 fn journal_without_a_request_never_hands_back_a_begun_permit() {
     let mut holder = Holder::new(None);
@@ -160,7 +161,8 @@ fn journal_with_the_last_request_and_no_move_hands_the_permit_back() {
     ));
 }
 
-/// The message may be delayed, and would then be false.
+/// The `NeverBegan` proposal may be delayed, and would be false if the holder began in the
+/// meantime.
 #[test]
 fn handed_back_permit_is_not_begun_when_the_service_dies() {
     let mut holder = Holder::new(None);
@@ -272,9 +274,9 @@ fn service_that_crashes_during_the_handshake_restarts() {
     assert!(holder.actions.contains(&ServiceAction::Start { release: Holder::old_release() }));
 }
 
-/// The leader lets a holder continue if its service is out of action, whatever else is down. A service that the daemon
-/// has just found serves, although it is not proven ready. So does one whose earlier incarnation only wrote down that
-/// it begins.
+/// The leader lets a holder continue if its service is down, whatever else is down. A service that
+/// the daemon has just found still serves, although it is not proven ready. So does a service whose
+/// earlier incarnation only recorded that it had begun.
 #[test]
 fn holder_reports_resuming_only_if_its_service_is_down() {
     let old = Some(Holder::old_release());
@@ -417,7 +419,8 @@ fn a_deadline_that_passed_while_the_machine_slept_is_no_failure() {
     assert!(!holder.has_failed() && holder.has_proved());
 }
 
-/// The rollout may have been aborted. Then nobody can resume it, and nothing else would close the permit.
+/// The rollout may have been aborted. Then nobody can resume it, and nothing else would close the
+/// permit.
 #[test]
 fn service_that_gets_ready_after_a_failure_is_still_proven() {
     let mut holder = Holder::new(None);
@@ -500,8 +503,8 @@ fn a_service_that_died_after_it_failed_is_started_again() {
     assert!(holder.has_proved());
 }
 
-/// The rollout turns back while the old release drains. This release has been ready all along, but the balancer does
-/// not send to it yet.
+/// The rollout is rolled back while the old release drains. That release has been ready all along,
+/// but the balancer does not send to it yet.
 #[test]
 fn unmonitored_balancer_gets_its_delay_after_a_canceled_drain() {
     let text = "[run]\ncommand = ['./web']\n[ready]\ntcp = '127.0.0.1:1'\n\

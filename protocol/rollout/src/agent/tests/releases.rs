@@ -1,4 +1,4 @@
-//! Retention of releases on a node's disk.
+//! Tests of which releases a node keeps on disk, and of their checks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use baton_base::machine::Machine;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 
-/// If staged releases were reported one by one, the agent could learn in between what it needs. The store would then
-/// drop one that is not reported yet, but is taken for staged later.
+/// If staged releases were reported one by one, the agent could prune in between. The store would
+/// then drop a release that is not reported yet, and the agent would later count it as staged.
 #[test]
 fn releases_reported_as_staged_are_never_pruned_at_startup() {
     let mut agent = Agent::new(mesh(), Incarnation(1), [].into(), None, [].into(), Rng::new(1));
@@ -65,7 +65,7 @@ fn kept(agent: &Agent) -> Vec<u64> {
     (1..30).filter(|sequence| staged.contains(&signed(*sequence).id())).collect()
 }
 
-/// Newer releases that failed must not displace the release to go back to.
+/// Newer releases that failed must not displace the rollback target.
 #[test]
 fn rollback_targets_stay_and_releases_that_cannot_run_are_deleted() {
     let agent = agent_with(1..=9, history(6, &[5, 2, 1], &[3, 4]));
@@ -127,7 +127,7 @@ fn locally_seeded_release_is_listed_in_retain() {
     assert!(core::iter::from_fn(|| agent.poll_output()).any(named));
 }
 
-/// To go back to a release that no node has any more, an operator seeds it again.
+/// To roll back to a release that no node has any more, an operator seeds it again.
 #[test]
 fn an_old_release_that_is_seeded_again_stays_until_it_is_rolled_out() {
     let mut agent = agent_with([5, 6, 7], history(6, &[5], &[]));

@@ -1,4 +1,4 @@
-//! Services whose process a supervisor such as systemd owns.
+//! Tests of services whose process is owned by a supervisor such as systemd.
 
 use super::holder::Holder;
 use super::web;

@@ -1,4 +1,5 @@
-//! Behavior of a holder when a node reads the balancers in front of its service.
+//! Tests of a permit holder whose balancers are watched: a node reads their state, and the leader
+//! forwards it as traffic updates.
 
 use core::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::cluster::command::{CloseProof, ClusterCommand};
 use crate::slot::Slot;
 use baton_base::id::{LogIndex, PermitId, Round, Term};
 
-/// Creates a holder that has told the balancer to drain, after the leader's question 5.
+/// Creates a holder that has instructed the balancer to drain, after report round 5.
 fn draining() -> Holder {
     let mut holder = Holder::new(None);
     holder.assignment.watched = true;

@@ -1,4 +1,4 @@
-//! Workers of a service, under a permit and without one.
+//! Tests of a service's workers, with and without a permit.
 
 use super::holder::Holder;
 use super::web;

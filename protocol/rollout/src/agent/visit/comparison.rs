@@ -1,25 +1,27 @@
-//! Verdict on a visit: only a change for the worse fails a release.
+//! Compares the visit of a new release with that of the old one. Only a change for the worse fails
+//! a release.
 
 use super::{ResourceKind, VisitResponse, VisitResult, VisitedResource};
 use crate::monitor::problems::UsualStatus;
 use baton_spec::intended::IntendedResponses;
 
-/// Findings of one visit.
+/// Problems that one visit has found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VisitAssessment {
-    /// Findings that fail the release.
+    /// Problems that fail the release.
     pub faults: Vec<String>,
-    /// Pages among them, if all are pages whose failure another server may share.
+    /// Paths of the faults, but only if all of them are broken pages, a failure that other servers
+    /// may share.
     pub doubted: Vec<String>,
-    /// Files among them.
+    /// Paths of the faults that are files.
     pub missing_files: Vec<String>,
-    /// Other findings.
+    /// Problems that do not fail the release.
     pub warnings: Vec<String>,
-    /// Whether users will rightly get more answers from 300 to 399.
+    /// Whether users will legitimately get more responses with a status from 300 to 399.
     pub redirects_more: bool,
 }
 
-/// Circumstances of a visit.
+/// What the visit of a new instance is compared against.
 #[derive(Clone, Copy, Debug)]
 pub struct VisitComparison<'a> {
     /// Visit of the old instance, if there was one.
@@ -36,7 +38,6 @@ enum VisitProblem {
 }
 
 impl VisitComparison<'_> {
-    /// Judges the visit of a new instance.
     pub fn evaluate(self, tour: &VisitResult) -> VisitAssessment {
         let (mut assessment, mut may_be_shared) = (VisitAssessment::default(), true);
         for stop in &tour.stops {
@@ -67,7 +68,8 @@ impl VisitComparison<'_> {
         assessment
     }
 
-    /// Warns of a style sheet or a script whose name has changed. While both releases serve, each lacks a file of the other's pages.
+    /// Warns of a style sheet or a script whose name has changed. While both releases serve, each
+    /// lacks a file of the other's pages.
     pub fn renamed_file_warning(
         self,
         tour: &VisitResult,
@@ -113,7 +115,7 @@ impl VisitComparison<'_> {
             |page: &VisitedResource| matches!(page.answer, VisitResponse::Status(400 | 421));
         let fronts = [Some(tour), self.before].map(|it| it?.stops.first());
         match old {
-            // Users may well come by another name than the visit.
+            // Users may well use another host name than the visit does.
             _ if refuses_name(stop) && fronts.iter().flatten().all(|it| refuses_name(it)) => {
                 let hint = "so the visit sees nothing. If the service accepts only its own names, set host under [ready]";
                 (fronts[0] == Some(stop)).then(|| VisitProblem::Warning(format!("{stop}, {hint}")))
@@ -135,7 +137,8 @@ impl VisitComparison<'_> {
         }
     }
 
-    /// A file is the instance's own matter if the old one has served others below the same first directory.
+    /// The instance is responsible for a file if the old instance served other files under the same
+    /// top-level directory.
     fn check_file(self, stop: &VisitedResource) -> Option<VisitProblem> {
         let old = self.before.and_then(|it| it.find(&stop.path));
         if stop.answer.works() || old.is_some_and(|it| !it.answer.works()) {
@@ -153,14 +156,14 @@ impl VisitComparison<'_> {
     }
 }
 
-/// Circumstances of a visit of the real site.
+/// What a visit of the real site is compared against.
 #[derive(Clone, Copy, Debug)]
 pub struct SiteComparison<'a> {
     /// Visit with the previous release.
     pub before: &'a VisitResult,
-    /// Answers that the new release gives on purpose.
+    /// Responses that the new release gives on purpose.
     pub intended: &'a IntendedResponses,
-    /// Whether the visit has asked by the name that users know.
+    /// Whether the visit used the host name that users know.
     pub has_name: bool,
 }
 
@@ -201,13 +204,14 @@ impl SiteComparison<'_> {
 }
 
 impl VisitedResource {
-    /// Whether the release gives this answer on purpose.
+    /// Whether the release gives this response on purpose.
     pub fn is_intended(&self, intended: &IntendedResponses) -> bool {
         let mut paths = self.led_to.iter().chain([&self.path]);
         matches!(self.answer, VisitResponse::Status(status) if paths.any(|path| intended.covers_page(path, status)))
     }
 
-    /// Whether a page lacks this style sheet or script. A refusal may be meant for visitors without a login.
+    /// Whether a page lacks this style sheet or script. A rejection does not count, because it may
+    /// be meant for visitors without a login.
     fn is_missing_file(&self) -> bool {
         matches!(self.kind, ResourceKind::Style | ResourceKind::Script)
             && !self.answer.works()
@@ -224,7 +228,7 @@ fn first_directory(path: &str) -> &str {
 mod tests {
     use super::*;
 
-    /// Reads words such as `/=200 /a.css=404`.
+    /// Parses text such as `/=200 /a.css=404`.
     fn tour(text: &str) -> VisitResult {
         let stop = |word: &str| {
             let (path, response) = word.split_once('=').unwrap();

@@ -1,7 +1,10 @@
-//! Visit: a node asks an instance for the pages that users would ask for, before any of them does (rule Visit of `docs/safety.md`).
+//! In a visit, a node requests an instance's pages and their files as a browser would, before any
+//! user does (rule Visit of `docs/safety.md`).
 //!
-//! The runtime makes the requests, and returns a [`VisitResult`]. [`comparison`] compares it with that of the old instance. The controller of
-//! the service orders the visits, and the leader says whether other servers fail, too. [`real_site`] asks through the balancer.
+//! The service's controller starts the visits. The runtime makes the requests and returns a
+//! [`VisitResult`], which [`comparison`] compares with the result for the old instance. The leader
+//! tells the node whether other servers fail too. [`real_site`] visits through the balancer
+//! instead.
 
 pub mod comparison;
 pub mod real_site;
@@ -17,28 +20,30 @@ use baton_base::codec::{Field, Variant};
 use baton_base::id::{RolloutId, Round};
 use real_site::SiteVisitRequest;
 
-/// Page that each visit asks for first, unless the site has another one.
+/// Page that each visit requests first, unless the site has another front page.
 pub const FRONT_PAGE: &str = "/";
 
-/// Time limit for an answer of a new instance, and for one with which it is compared. A page near the limit decides nothing.
+/// Timeout for a response from a new instance. The baseline's timeout is shorter, so that a page
+/// that responds near the limit decides nothing.
 pub const NEW_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const BASELINE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Site in front of a group, as far as its service can tell it from another one.
+/// The balancer's site in front of a group, reduced to what the service can see of it in a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalancerSite {
     /// Name of the site, if its balancer knows one.
     pub host: Option<String>,
     /// Whether users come by HTTPS.
     pub is_https: bool,
-    /// Path that the service gets for the front page, if the site leads only a part of its paths there.
+    /// Path that the service gets for the front page, if the site forwards only some of its paths
+    /// to the service.
     pub front_page: Option<String>,
     /// Headers that nginx is seen to add, without any that could be secret.
     #[serde(with = "Field::<6>")]
     pub headers: BTreeMap<String, String>,
 }
 
-/// Weight of the visit in a rollout.
+/// How the visit affects a rollout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum VisitRule {
     /// There is no visit.
@@ -50,83 +55,78 @@ pub enum VisitRule {
     Decides,
 }
 
-/// Order for one visit.
+/// Request for the runtime to make one visit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VisitRequest {
-    /// Number that the result repeats.
+    /// Repeated in the result, to match it with this request.
     pub number: u64,
     /// Paths of the pages.
     pub pages: Vec<String>,
     /// Site whose requests the instance gets.
     pub site: Option<BalancerSite>,
-    /// Time limit for each answer.
+    /// Timeout for each response.
     pub timeout: Duration,
 }
 
-/// Result of one visit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VisitResult {
-    /// The pages in their order, and then the files that they name.
+    /// The pages in order, followed by the files that they refer to.
     pub stops: Vec<VisitedResource>,
-    /// Last lines of the service, if a page has failed.
+    /// Last lines of the service's output, if a page has failed.
     pub output: String,
 }
 
-/// Request of a visit, with the redirects that follow from it.
+/// One page or file that a visit requested, with the result after following redirects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VisitedResource {
-    /// Path that was asked for. That of a file has no query.
+    /// Requested path. For a file, it has no query.
     pub path: String,
-    /// Use that a browser would make of the answer.
+    /// How a browser would use the response.
     pub kind: ResourceKind,
-    /// Last answer.
+    /// Final response.
     pub answer: VisitResponse,
     /// Path to which redirects have led, without its query.
     pub led_to: Option<String>,
-    /// Whether the last answer lets a browser ask again for a 304.
+    /// Whether the final response has a cache validator, with which a browser can get a 304.
     pub has_validator: bool,
 }
 
-/// Use of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ResourceKind {
-    /// Page that a user opens.
     Page,
-    /// Style sheet of a page.
     Style,
-    /// Script of a page.
     Script,
-    /// Image in a page.
     Image,
 }
 
-/// End of a request.
+/// How a request ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VisitResponse {
-    /// Status code. A redirect is one that leaves the site, or leads to HTTPS.
+    /// Status code. A redirect appears here only if it leaves the site or leads to HTTPS.
     Status(u16),
-    /// A page has come in place of a file, as from a service that answers all unknown paths with its first page.
+    /// A page came instead of a file, as from a service that responds to all unknown paths with its
+    /// front page.
     Page,
     /// The redirects do not end.
     Loop,
-    /// No answer has come. The text says why.
+    /// No response came. The text says why.
     Silence(String),
 }
 
-/// Word of the leader to a server of a group.
+/// Message about visits from the leader to a server of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VisitMessage {
     /// A page fails on a new instance of the group: visit the instance in service.
     LookAgain,
     /// The pages that fail on this server fail on the others, too.
     Shared,
-    /// They work on another server, or no other one can be asked.
+    /// The failing pages work on another server, or no other server can be asked.
     Own,
     /// A balancer on another machine, which this text names, cannot connect to the new instance.
     Unreached(String),
     /// The real site serves these files without the group.
     ServedBySite(#[serde(with = "Variant::<6>")] BTreeSet<String>),
-    /// The node beside a balancer is to visit the real site.
+    /// Requests the node on a balancer's machine to visit the real site.
     RealSite(#[serde(with = "Variant::<6>")] SiteVisitRequest),
 }
 
@@ -135,23 +135,25 @@ pub enum VisitMessage {
 pub struct VisitReport {
     /// Pages that fail on the new instance, which therefore gets no users.
     pub doubted: Vec<String>,
-    /// Pages that have failed after the word [`VisitMessage::LookAgain`], with the round in which that visit began.
+    /// Pages that failed in the visit after [`VisitMessage::LookAgain`], with the round in which
+    /// that visit began.
     pub second_look: Option<(Round, Vec<String>)>,
-    /// Findings that stop nothing, with the rollout in which they were made.
+    /// Problems that do not block the rollout, with the rollout in which they were found.
     pub warnings: Option<(RolloutId, Vec<String>)>,
-    /// Rollout in which the front page has begun to lead to one that works, or to allow 304, which HAProxy counts as a redirect.
+    /// Rollout since which the front page redirects to a working page, or allows 304, which HAProxy
+    /// counts as a redirect.
     pub redirects_since: Option<RolloutId>,
     /// Address on which the new instance listens, if no other machine can reach it there.
     pub local_address: Option<IpAddr>,
-    /// Whether the instance counts as not ready for that reason.
+    /// Whether the instance counts as not ready because a balancer cannot reach `local_address`.
     pub is_unreached: bool,
-    /// Whether the release under way may be visited.
+    /// Whether visits are enabled for the release being rolled out.
     #[serde(with = "Field::<6>")]
     pub is_on: bool,
     /// Whether the last new instance has got users although no visit has reached a page there.
     #[serde(with = "Field::<6>")]
     pub lacks_page: bool,
-    /// Files for whose lack the new instance gets no users.
+    /// Files that the new instance lacks, which is why it gets no users.
     #[serde(with = "Field::<6>")]
     pub missing_files: Vec<String>,
 }
@@ -166,7 +168,7 @@ impl BalancerSite {
 }
 
 impl VisitResponse {
-    /// Whether a user would see that the service is out of order.
+    /// Whether a user would see that the service is broken.
     pub fn is_broken(&self) -> bool {
         matches!(self, Self::Status(500..) | Self::Loop | Self::Silence(_))
     }
@@ -178,7 +180,6 @@ impl VisitResponse {
 }
 
 impl VisitResult {
-    /// Returns the paths of the pages that are out of order.
     pub fn broken_pages(&self) -> Vec<String> {
         let broken = self
             .stops
@@ -187,7 +188,7 @@ impl VisitResult {
         broken.map(|it| it.path.clone()).collect()
     }
 
-    /// Returns the status with which the front page has answered, unless it is out of order.
+    /// Returns the status of the front page, unless that page is broken.
     pub fn front_page_status(&self) -> Option<u16> {
         match self.stops.first()?.answer {
             VisitResponse::Status(status @ ..500) => Some(status),
@@ -213,7 +214,7 @@ impl VisitResult {
     }
 }
 
-/// Writes words such as "answers 500".
+/// Writes a phrase such as "answers 500".
 impl fmt::Display for VisitResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,5 @@
-//! Visits of the real site, which the leader orders from the node beside a balancer (rule Real site of `docs/safety.md`).
+//! Visits of the real site: at the leader's request, the node on a balancer's machine requests the
+//! site through the balancer, as a user would (rule Real site of `docs/safety.md`).
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -11,49 +12,47 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Term};
 use baton_base::time::Instant;
 
-/// Time within which the runtime answers an order.
+/// The runtime responds to a request within this time.
 pub const SITE_VISIT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Time for which a result is reported after the leader has last asked for it.
 const RESULT_RETENTION: Duration = Duration::from_secs(2);
 
-/// Files that one order names.
+/// Maximum number of files in one request.
 pub const FILES_MAX: usize = 32;
 
-/// Order for one visit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteVisitRequest {
     /// Id that the result repeats.
     pub id: (Term, u64),
     /// Addresses to which the balancer sends, by the release that answers there.
     pub sides: BTreeMap<ServingRelease, BTreeSet<SocketAddr>>,
-    /// Whether tours are wanted even if nobody knows which release has answered them.
+    /// Whether results are wanted even if it is unknown which release served them.
     pub takes_any: bool,
     /// Files that a new instance lacks.
     pub files: BTreeSet<String>,
 }
 
-/// Release that has answered a visit.
+/// The release that served a visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ServingRelease {
     /// The release that the rollout replaces.
     Old,
     /// The release of the rollout.
     New,
-    /// Any of the two.
+    /// Either of the two.
     Unknown,
 }
 
-/// Result of an order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteVisitResult {
-    /// Id of the order.
+    /// Id of the request.
     pub id: (Term, u64),
-    /// Front page and its files, as each release has answered.
+    /// The front page and its files, as each release served them.
     pub tours: Vec<(ServingRelease, VisitResult)>,
-    /// Files of the order that the site serves without the group.
+    /// Requested files that the site serves by itself, without the group.
     pub own_files: BTreeSet<String>,
-    /// Requests of the visit that the balancer has counted among those of users.
+    /// Requests of the visit that the balancer has counted as user requests.
     pub counted: u64,
 }
 
@@ -68,7 +67,8 @@ enum State {
 pub(in crate::agent) struct SiteVisits(BTreeMap<GroupName, State>);
 
 impl SiteVisits {
-    /// Takes an order, which the leader repeats until it has the result. Returns whether a visit begins.
+    /// Handles a request, which the leader repeats until it has the result. Returns whether a new
+    /// visit begins.
     pub(in crate::agent) fn try_begin(
         &mut self,
         now: Instant,

@@ -1,4 +1,5 @@
-//! Orders by which a mesh below the sixth level gets a document. They can only add to a definition.
+//! Applies a document to a mesh below level 6, which has no command for that. The document is
+//! translated into older commands, which can only add to a definition.
 
 use super::replacement::ReplaceDocument;
 use crate::cluster::ClusterState;
@@ -15,7 +16,7 @@ fn changed<T: PartialEq + Clone>(old: &T, new: &T) -> Option<T> {
 }
 
 impl GroupDefinition {
-    /// Returns the parts that `old` lacks.
+    /// Returns the parts that `old` does not have.
     pub(super) fn additions_to(&self, old: &Self) -> Self {
         Self {
             layout: ServiceLayout {
@@ -59,10 +60,10 @@ fn policy_change(old: &Policy, new: &Policy) -> PolicyChange {
 }
 
 impl ClusterState {
-    /// Returns the commands that carry out an order at the level of this mesh.
+    /// Returns the commands that apply a document at the level of this mesh.
     ///
     /// # Errors
-    /// The level is too low for the change, or one of several commands would be refused.
+    /// The level is too low for the change, or one of the commands would be rejected.
     pub fn commands_for(
         &self,
         replacement: &ReplaceDocument,

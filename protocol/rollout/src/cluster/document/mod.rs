@@ -1,8 +1,12 @@
-//! A group as one document, which people read and write in TOML (rule Document of `docs/safety.md`).
+//! A group's document: its whole configuration as one TOML file, which admins read, edit and apply
+//! (rule Document of `docs/safety.md`).
 //!
-//! * [`policy`], [`site`]: its tables; [`values`]: their spellings; `text`: the file, and the difference between two
-//! * [`replacement`]: the order that replaces it; `check`: the rules for that; `lowering`: the orders of lower levels
-//! * [`preview`]: the effect on the servers; [`ports`] and `leaving`: changes that reach a server under its permit
+//! - [`policy`] and [`site`]: its tables; [`values`]: parsing of their values; `text`: TOML and
+//!   diffs
+//! - [`replacement`]: the command that replaces a document; `check`: its validation; `lowering`:
+//!   the equivalent commands for a mesh below level 6
+//! - [`preview`]: the effect of a change on the servers; [`ports`] and `leaving`: changes that
+//!   reach a server only under a permit
 
 mod legacy_commands;
 pub mod policy;
@@ -35,7 +39,7 @@ use site::SiteSettings;
 pub use text::{DOCUMENT_BYTES_MAX, KeyDifference};
 use values::{list, one, optional};
 
-/// Port of each server's own nginx, unless a person names another.
+/// Default port of the nginx that each server runs behind an external balancer.
 pub const DEFAULT_FRONT_PORT: u16 = 80;
 
 /// Settings of a group. A key that is left out has its default.
@@ -102,7 +106,7 @@ impl GroupDocument {
         Self { policy: PolicyTable::default(), ..ClusterState::default().document(name) }
     }
 
-    /// Returns the outer balancer, if there is one.
+    /// Returns the external balancer, if there is one.
     pub fn external_balancer(&self) -> Option<ExternalBalancer> {
         (!self.behind.is_empty()).then(|| ExternalBalancer {
             networks: self.behind.clone(),
@@ -110,7 +114,6 @@ impl GroupDocument {
         })
     }
 
-    /// Replaces the outer balancer.
     pub fn set_external_balancer(&mut self, behind: Option<ExternalBalancer>) {
         self.front_port = behind.as_ref().map(|behind| behind.port);
         self.behind = behind.map(|behind| behind.networks).unwrap_or_default();
@@ -131,7 +134,7 @@ impl GroupDocument {
 }
 
 impl ClusterState {
-    /// Returns the document of a group. For one that does not exist, it has the defaults.
+    /// Returns the document of a group, or one with the defaults if the group does not exist.
     pub fn document(&self, name: &GroupName) -> GroupDocument {
         let group = self.group_or_default(name);
         GroupDocument {
@@ -140,8 +143,8 @@ impl ClusterState {
         }
     }
 
-    /// Returns the number by which a change names the document that it replaces. Below the sixth level, the log counts no changes,
-    /// and a hash of the text stands in.
+    /// Returns the generation of a group's document, which a change must name for compare-and-set.
+    /// Below level 6 the log does not count changes, so a hash of the text is used instead.
     pub fn document_generation(&self, name: &GroupName) -> u64 {
         let document = self.document(name);
         document.generation.unwrap_or_else(|| {

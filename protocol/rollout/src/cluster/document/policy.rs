@@ -1,4 +1,4 @@
-//! Table `[policy]` of a group. Its keys are the options of `baton group set`.
+//! The `[policy]` table of a group's document. Its keys match the options of `baton group set`.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -123,7 +123,8 @@ impl From<&Policy> for PolicyTable {
 }
 
 impl PolicyTable {
-    /// Returns the policy, given the rule of its time zone.
+    /// Converts the table to a [`Policy`]. The table has only the name of the time zone, so the
+    /// caller passes the resolved zone.
     pub(super) fn to_policy(&self, time_zone: TimeZone) -> Policy {
         Policy {
             max_unavailable: Cap {
@@ -149,7 +150,6 @@ impl PolicyTable {
         }
     }
 
-    /// Returns the table after a change.
     pub fn with_change(&self, change: &PolicyChange) -> Self {
         let zone = TimeZone { name: self.time_zone.clone(), ..TimeZone::default() };
         Self::from(&change.applied_to(&self.to_policy(zone)))

@@ -1,4 +1,5 @@
-//! Change of a group's ports in service (rule Ports of `docs/safety.md`). Each slot keeps its port until no user depends on it.
+//! Changing the ports of a group that is in service (rule Ports of `docs/safety.md`). Each of a
+//! server's two slots keeps its port until no traffic depends on it.
 
 use crate::cluster::group::Ports;
 use crate::cluster::settings::definition::ServiceLayout;
@@ -10,7 +11,8 @@ pub fn slot_ports(ports: Ports) -> [Option<u16>; 2] {
 }
 
 impl ServiceLayout {
-    /// Returns for each slot whether it is to give up its `current` port. A port from `node.toml` is `fixed`.
+    /// Returns, for each slot, whether it must give up its `current` port. `fixed` marks the ports
+    /// that `node.toml` sets, which never move.
     pub fn moving_slots(&self, current: Ports, fixed: [bool; 2]) -> [bool; 2] {
         Slot::BOTH.map(|slot| {
             let port = slot.pick(slot_ports(current));

@@ -1,4 +1,5 @@
-//! Effect that a document would have, by the log and by the answers of the servers. For the present document, it is the work that is left.
+//! Previews the effect of applying a document, from the cluster state and the servers' preflight
+//! responses. For the current document, the preview is the work that is still left.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,23 +19,24 @@ use crate::slot::Slot;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 
-/// Answer of a server on a definition.
+/// A server's response to a preflight check of a definition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ServerPreflight {
-    /// Ports that it would have in the end, given its `node.toml`.
+    /// Ports that the server would end up with, given its `node.toml`.
     pub ports: Ports,
-    /// Slot that has the users.
+    /// Slot that currently gets the traffic.
     pub slot: Slot,
-    /// Ports among these at which a program listens.
+    /// Those of `ports` on which some process already listens.
     pub listening: BTreeSet<u16>,
-    /// Whether root has prepared it for its roles.
+    /// Whether root has provisioned the server for its roles.
     pub is_prepared: bool,
-    /// Whether the service has a unit of its own, which baton does not stop.
+    /// Whether the service has its own systemd unit, which baton does not stop.
     pub is_adopted: bool,
-    /// Whether it is to be a balancer, and runs none that a person has set up.
+    /// Whether the server is to be a balancer, and runs no nginx or HAProxy that an admin has set
+    /// up.
     #[serde(default)]
     pub is_bare: bool,
-    /// Places with data of the group's users, if the server or a path is to go.
+    /// Paths with user data of the group. Set if the change removes the server or a path.
     pub data: Vec<String>,
 }
 
@@ -118,10 +120,10 @@ pub struct ChangePreview {
 }
 
 impl ClusterState {
-    /// Returns the effect of an order.
+    /// Returns the effect of replacing a document.
     ///
     /// # Errors
-    /// The log would refuse the order, or the servers could not follow it.
+    /// The command would be rejected, or the servers could not carry it out.
     pub fn preview(
         &self,
         replacement: &ReplaceDocument,
@@ -262,7 +264,7 @@ impl ClusterState {
     }
 }
 
-/// Refuses a change that the servers in service cannot follow.
+/// Rejects a change that the servers in service cannot carry out.
 fn check_feasible(
     group: &Group,
     [before, after]: [&GroupDocument; 2],

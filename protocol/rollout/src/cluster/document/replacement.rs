@@ -1,4 +1,5 @@
-//! Order that replaces the document of a group, and the count of its changes.
+//! The command that replaces a group's document, and the generation counter that keeps admins from
+//! overwriting each other's changes.
 
 use std::collections::BTreeSet;
 
@@ -17,40 +18,40 @@ use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::Credential;
 use baton_spec::time_zone::TimeZone;
 
-/// Order that replaces a document. It has the servers by their ids, and the time zone with its rule.
+/// Command that replaces a group's document. Server names are resolved to ids, and the time zone to
+/// its rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplaceDocument {
     /// Group to create or change.
     pub group: GroupName,
-    /// Generation with which the new document was compared.
+    /// Generation that the new document was compared with, for compare-and-set.
     pub expected: u64,
-    /// Generation that the person's file names.
+    /// The `generation` in the admin's file: the one at which the file was printed.
     pub printed_at: Option<u64>,
-    /// New definition.
     pub definition: GroupDefinition,
-    /// New policy.
     pub policy: Policy,
-    /// Person who gave the order.
     pub person: String,
 }
 
-/// Traces of the changes of a document.
+/// Bookkeeping about the changes to a group's document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DocumentEdits {
     /// Number of changes.
     pub generation: u64,
-    /// Generation in the file that has made the last change, and the person. That person's file is still up to date.
+    /// The generation in the file that made the last change, and the admin who applied it. That
+    /// admin's file is still up to date.
     pub(super) last_file: Option<(u64, String)>,
-    /// Servers that the document has lost, and that serve until their turn.
+    /// Servers that were removed from the document, and keep serving until they are drained.
     pub leaving: BTreeSet<NodeId>,
-    /// Servers that have left in this way. Their `node.toml` does not bring them back.
+    /// Servers that have left this way. Their `node.toml` does not bring them back.
     pub dismissed: BTreeSet<NodeId>,
     /// Ports that the servers had before the last change of a port.
     pub former_ports: BTreeSet<u16>,
 }
 
 impl ClusterState {
-    /// Returns the order that replaces the generation `expected` with a document. `time_zone` finds the rule for a name.
+    /// Builds the command that replaces generation `expected` with `document`. `time_zone` looks up
+    /// a time zone by name.
     ///
     /// # Errors
     /// The document names a server or a time zone that does not exist.
@@ -80,7 +81,8 @@ impl ClusterState {
         let GroupDocument { port, second_port, persist, kind, disposable, site, .. } =
             document.clone();
         let old = group.desired_definition();
-        // The log has two forms for some empty values. A setting that stays keeps its form.
+        // Some empty values have two representations in the log. An unchanged setting keeps the one
+        // that it has.
         let mut definition = GroupDefinition {
             layout: ServiceLayout { port, second_port, persist, kind, ..old.layout },
             servers: document.servers.iter().map(id).collect::<Result<_, _>>()?,
@@ -123,7 +125,8 @@ impl ClusterState {
         })
     }
 
-    /// Checks the right for each changed field. Whoever names servers could run code on those of any group.
+    /// Checks that the key has the right for each changed field. Changing the servers needs rights
+    /// for all groups, because it allows running code on any group's servers.
     pub(in crate::cluster) fn check_editor(
         &self,
         now: UnixTime,
@@ -142,7 +145,7 @@ impl ClusterState {
             .try_for_each(|(other, _)| self.check_operator(now, operator, Some(other)))
     }
 
-    /// Describes an order for the audit log, before it is applied.
+    /// Describes the command for the audit log. Call this before applying it.
     pub(in crate::cluster) fn describe_replacement(
         &self,
         ReplaceDocument { group, definition, policy, .. }: &ReplaceDocument,
@@ -161,7 +164,7 @@ impl ClusterState {
         )
     }
 
-    /// Applies any order about a document, and counts the change if there is one.
+    /// Runs `apply`, and increments the document's generation if that changed the document.
     pub(in crate::cluster) fn edit_document(
         &mut self,
         name: &GroupName,
@@ -220,7 +223,7 @@ impl ClusterState {
                 (replacement.policy.clone(), group.generation.next());
         }
         if old != *new {
-            // A node whose balancer still has the group registers again.
+            // A node whose balancer still serves the group registers again.
             for node in old.balancers.difference(&new.balancers) {
                 group.watchers.remove(node);
                 group.balancers.remove_node(*node, None);

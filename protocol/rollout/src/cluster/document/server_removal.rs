@@ -1,7 +1,8 @@
-//! Servers that a group's document has lost (rule Leaving of `docs/safety.md`).
+//! Servers that were removed from a group's document (rule Leaving of `docs/safety.md`).
 //!
-//! A server that counts goes in a restart of its own: it drains under that permit, and closes it without a start. Any other goes at once.
-//! Either then stops the service as for a removed group.
+//! A counted server leaves through a restart of only that server: it drains under the permit, and
+//! closes the permit without starting the service again. Any other server leaves at once. In both
+//! cases the server then stops the service, as it does for a removed group.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,8 @@ impl Group {
         }
     }
 
-    /// Returns whether the last rollout takes `node` out of the group. Another server must stay for the users.
+    /// Returns whether the last rollout takes `node` out of the group. Another server must stay to
+    /// serve the traffic.
     pub fn is_draining_to_leave(&self, node: NodeId) -> bool {
         let leaving = &self.settings.edits.leaving;
         leaving.contains(&node)
@@ -33,7 +35,8 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Takes the servers that an order has named into a group, also those that were to leave it.
+    /// Admits the servers that a command has named to the group, and cancels their removal if they
+    /// were about to leave.
     pub(in crate::cluster) fn admit_servers(
         &mut self,
         name: &GroupName,
@@ -59,7 +62,8 @@ impl ClusterState {
         self.dismiss(name.ok_or(CommandRejection::Permit(permit.id))?, permit.node)
     }
 
-    /// Takes the servers out that need no turn. Any command may bring that about, such as a quarantine.
+    /// Removes the leaving servers that do not count, and so need no permit. Any command can cause
+    /// that, such as a quarantine.
     pub(in crate::cluster) fn dismiss_uncounted(&mut self) -> Vec<ClusterEvent> {
         let leaving = self.groups.iter().flat_map(|(name, group)| {
             group.settings.edits.leaving.iter().map(move |node| (name, group, *node))
@@ -78,7 +82,8 @@ impl ClusterState {
         node: NodeId,
     ) -> Result<ClusterEvent, CommandRejection> {
         self.member_mut(node)?.admitted_to.remove(name);
-        // A grant that was judged before this entry has counted the server in N.
+        // Grants decided before this entry still counted the server as a member, so they must be
+        // rejected.
         self.closed_unproven = self.applied;
         let group = self.group_mut(name)?;
         group.settings.remove_server(node);

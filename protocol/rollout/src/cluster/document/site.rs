@@ -1,4 +1,5 @@
-//! Table `[site]` of a group. A server gets these values from a command of root, and never from its daemon.
+//! The `[site]` table of a group's document: settings for nginx. They reach a server only through a
+//! command that root runs, never through its daemon.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -8,10 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::values::{ByteSize, ConfigDuration, list, one, optional};
 use crate::external_balancer::IpNetwork;
 
-/// Networks of a CDN. CloudFront has about 200.
+/// Maximum number of CDN networks. CloudFront has about 200.
 pub const CDN_NETWORKS_MAX: usize = 512;
 
-/// Longest time limit of a request.
 const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// Settings for each nginx that baton sets up.
@@ -34,10 +34,6 @@ pub struct SiteSettings {
 }
 
 impl SiteSettings {
-    /// Checks the values.
-    ///
-    /// # Errors
-    /// A value is refused, for the returned reason.
     pub fn check(&self) -> Result<(), String> {
         let is_valid = |ConfigDuration(time)| {
             !time.is_zero() && time.subsec_nanos() == 0 && time <= REQUEST_TIMEOUT_MAX

@@ -1,3 +1,5 @@
+//! Tests of parsing, validating and applying group documents.
+
 use core::time::Duration;
 
 use proptest::prelude::*;

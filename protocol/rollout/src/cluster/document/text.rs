@@ -1,4 +1,5 @@
-//! Text of a group's document, and the difference between two.
+//! Converts a group's document to and from TOML, and computes the differences between two
+//! documents.
 
 use core::fmt;
 use std::collections::BTreeMap;
@@ -9,7 +10,6 @@ use toml::{Table, Value};
 use super::GroupDocument;
 use baton_base::collect::CollectTree as _;
 
-/// Size of a group's file.
 pub const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
 
 /// Key whose value changes.
@@ -34,10 +34,7 @@ impl fmt::Display for KeyDifference {
 }
 
 impl GroupDocument {
-    /// Reads a file.
-    ///
-    /// # Errors
-    /// The text is no document. The reason names the line.
+    /// Parses a document. An error message names the line.
     pub fn from_toml(text: &str) -> Result<Self, String> {
         toml::from_str(text).map_err(|error| {
             error
@@ -49,7 +46,6 @@ impl GroupDocument {
         })
     }
 
-    /// Returns the text of a file.
     pub fn to_toml(&self) -> String {
         toml::to_string(self).unwrap_or_else(|error| error.to_string())
     }

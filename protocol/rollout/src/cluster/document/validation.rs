@@ -1,4 +1,5 @@
-//! Rules for a change of a group's document. Every node applies them, and a dry run asks the same function.
+//! Validation of a change to a group's document. Every node runs it when it applies the change, and
+//! a dry run calls the same function.
 
 use super::ports::slot_ports;
 use super::replacement::ReplaceDocument;
@@ -12,7 +13,7 @@ use crate::domain::Domain;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{Generation, GroupName};
 
-/// Way between two kinds of balancer on which no user is lost.
+/// Advice for moving between two kinds of balancer without dropping traffic.
 const SINGLE_PORT_ADVICE: &str =
     "First remove the second port, and let your own balancer send to the service's port";
 
@@ -21,10 +22,7 @@ fn reject_if(condition: bool, reason: impl FnOnce() -> String) -> Result<(), Com
 }
 
 impl ClusterState {
-    /// Checks a change. A part that stays as it is refuses nothing.
-    ///
-    /// # Errors
-    /// The log would refuse the order.
+    /// Validates a change. Parts of the document that stay the same never cause a rejection.
     pub fn check_change(&self, replacement: &ReplaceDocument) -> Result<(), CommandRejection> {
         let (name, new) = (&replacement.group, &replacement.definition);
         let generation = self.document_generation(name);
@@ -187,7 +185,7 @@ impl ClusterState {
             return Ok(());
         }
         reject_if(new.layout.port.is_none(), || format!("the service of {name} needs its port"))?;
-        // A rollout that has stopped may need the correction of a port.
+        // A paused or blocked rollout may need a port to be fixed, so it is no conflict.
         if let Some(rollout) = group.active().filter(|rollout| {
             !matches!(rollout.phase, RolloutPhase::Paused { .. } | RolloutPhase::Blocked { .. })
         }) {

@@ -1,4 +1,5 @@
-//! Values of a group's document, in the ways in which people write them.
+//! Lenient parsing of the values in a group's document. It accepts the forms that admins commonly
+//! type, such as `"8000"` for `8000`, or `"a,b"` for a list.
 
 use core::fmt;
 use core::time::Duration;
@@ -18,18 +19,12 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, NodeName};
 use baton_spec::duration;
 
-/// Value that a file and an option spell alike.
+/// A value that is written the same way in a document and in a CLI option.
 pub trait ConfigValue: Sized {
-    /// Reads a text without spaces around it.
-    ///
-    /// # Errors
-    /// The text is no such value, for the returned reason.
+    /// Parses a text that is already trimmed. The error is a message for the admin.
     fn parse_value(text: &str) -> Result<Self, String>;
 
-    /// Like [`Self::parse_value`], where the word `none` stands for no value.
-    ///
-    /// # Errors
-    /// The text is neither.
+    /// Like [`Self::parse_value`], but the word `none` means no value.
     fn parse_or_none(text: &str) -> Result<Option<Self>, String> {
         let text = text.trim_matches([' ', '\t']);
         (!text.eq_ignore_ascii_case("none")).then(|| Self::parse_value(text)).transpose()
@@ -74,7 +69,7 @@ impl ConfigValue for bool {
 }
 
 impl ConfigValue for Domain {
-    /// Reads a domain also as a browser shows it: `https://Bücher.example/`.
+    /// Also accepts a domain as a browser shows it: `https://Bücher.example/`.
     fn parse_value(text: &str) -> Result<Self, String> {
         let lowercase = text.to_lowercase();
         let name = ["https://", "http://"]
@@ -115,7 +110,7 @@ impl ConfigValue for ByteSize {
                 .find_map(|end| lowercase.strip_suffix(end)?.strip_suffix(unit))?
                 .trim_end();
             let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-            // `1.500MB` may have a separator of thousands.
+            // At most two decimals, because the dot in `1.500MB` may be a thousands separator.
             let scale = [1, 10, 100].get(fraction.len())?;
             let digits = u64::from(format!("{whole}{fraction}").parse::<u32>().ok()?);
             u32::try_from((digits * factor).div_ceil(*scale)).ok().filter(|size| *size > 0)
@@ -209,7 +204,8 @@ pub(super) fn optional<'de, D: Deserializer<'de>, T: ConfigValue + Deserialize<'
         .map_err(D::Error::custom)
 }
 
-/// Reads a list, or one text as the option takes it: with commas, or `none`.
+/// Deserializes a list, or a single string in the form of the CLI option: comma-separated, or
+/// `none`.
 pub(super) fn list<'de, D, L>(input: D) -> Result<L, D::Error>
 where
     D: Deserializer<'de>,
@@ -232,7 +228,7 @@ where
     items.map_err(D::Error::custom)
 }
 
-/// Returns a path of `persist` without what a shell's completion adds.
+/// Normalizes a `persist` path: removes the `./` and the trailing slash that shell completion adds.
 pub fn normalize_persist_path(text: &str) -> String {
     text.trim().trim_start_matches("./").trim_end_matches('/').to_owned()
 }

@@ -1,4 +1,5 @@
-//! Commands about jobs, as every node applies them.
+//! Applies job commands to the cluster state: planning a group's jobs, and assigning, beginning and
+//! ending their runs.
 
 use std::collections::VecDeque;
 
@@ -15,8 +16,8 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_base::time::UnixTime;
 
-/// Seconds by which a job's last decided time may lie ahead when the job is planned anew. More than that comes from a clock that
-/// was wrong, and would keep the job from running until then.
+/// How far in the future a job's last decided time may be when the job is planned again. A larger
+/// gap comes from a wrong clock, and would keep the job from running until then.
 const CLOCK_LEAD_SECS_MAX: u64 = 3_600;
 
 /// Log entry that is being applied.
@@ -75,7 +76,8 @@ impl ClusterState {
             .ok_or_else(|| already_decided(id))
     }
 
-    /// Gives a group's timetable the jobs of the release in service. A new schedule counts from `now`.
+    /// Updates a group's schedule with the jobs of the release in service. A changed schedule
+    /// counts from `now`.
     fn plan_jobs(&mut self, name: &GroupName, now: UnixTime) -> Result<(), CommandRejection> {
         let group =
             self.groups.get(name).ok_or(CommandRejection::Unknown(format!("group {name}")))?;
@@ -98,7 +100,8 @@ impl ClusterState {
             });
             (job.title, job.is_planned) = (title.clone(), true);
         }
-        // Jobs that have left stay for a while: a rollback brings them back, and people look for their results.
+        // Removed jobs stay for a while, because a rollback brings them back and admins look for
+        // their results.
         let removed = timetable.jobs.values().filter(|job| !job.is_planned && job.run.is_none());
         let mut removed: Vec<_> = removed.map(|job| (job.until, job.title.name.clone())).collect();
         removed.sort();
@@ -115,7 +118,8 @@ fn already_decided(id: &RunId) -> CommandRejection {
     CommandRejection::InvalidState(format!("this run of the job {} is decided already", id.job))
 }
 
-/// Each of these changes returns whether it fits the state of the job. If not, it changes nothing.
+/// Each transition returns whether it is valid in the job's current state. An invalid one changes
+/// nothing.
 impl ScheduledJob {
     fn is_undecided(&self, due: UnixTime) -> bool {
         self.is_planned && due > self.until
@@ -124,7 +128,7 @@ impl ScheduledJob {
     fn assign(&mut self, due: UnixTime, node: NodeId, new: Option<OpenRun>) -> bool {
         let is_undecided = self.is_undecided(due);
         match &mut self.run {
-            // The server of a begun run may be silent, and still run the job.
+            // The server of a begun run may be unreachable and still be running the job.
             Some(run) if run.begun.is_some() && !mutant::active(Mutant::JobTwice) => return false,
             Some(run) if run.due == due => (run.node, run.begun) = (node, None),
             None if is_undecided && new.is_some() => (self.run, self.until) = (new, due),
@@ -184,7 +188,8 @@ impl ScheduledJob {
             .is_some()
     }
 
-    /// Records that what a run has left behind was killed. Later runs may have pushed its first result out of the history.
+    /// Records that background processes of a finished run were killed. Later runs may have pushed
+    /// its first result out of the history.
     fn interrupt(&mut self, entry: EntryStamp, run: OpenRun, reason: &str) -> bool {
         let is_over = run.due <= self.until && self.run.is_none_or(|open| open.due != run.due);
         if !is_over || self.interrupted_on(run.node).any(|due| due == run.due) {
@@ -199,7 +204,8 @@ impl ScheduledJob {
     fn record(&mut self, EntryStamp { index, at }: EntryStamp, due: UnixTime, result: RunResult) {
         self.past.push_back(PastRun { index, at, due, result });
         if self.past.len() > JOB_HISTORY {
-            // The last result other than a skip stays, because it says whether the job is in trouble.
+            // The last result other than a skip stays, because it says whether the job is in
+            // trouble.
             let last = self.past.iter().rposition(|it| it.result != RunResult::Skipped);
             self.past.remove(usize::from(last == Some(0)));
         }

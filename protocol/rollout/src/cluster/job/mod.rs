@@ -5,7 +5,8 @@
 //!  │              ↺ Assign ← Return ──┘
 //!  └─ Skip, Miss ────┴─ Miss ───────────────────────────→ past
 //! ```
-//! Only the leader reads schedules. The log accepts each time of a job once, and one `Begin` for it. A run holds no permit.
+//! Only the leader reads schedules. The log accepts each time of a job once, and one `Begin` for
+//! it. A run holds no permit.
 //!
 //! * `lifecycle`: applies the commands
 
@@ -25,11 +26,11 @@ use baton_base::time::UnixTime;
 use baton_spec::job::JobSummary;
 use baton_spec::time_zone::TimeZone;
 
-/// Seconds after its time in which a run may still begin. This is enough for an election and a second server, and ends before
-/// the next minute.
+/// How long after its scheduled time a run may still begin. This is enough for a leader election
+/// and a second server, and ends before the next minute.
 pub const START_DELAY_SECS_MAX: u64 = 45;
 
-/// Jobs of a group.
+/// The scheduled jobs of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSchedule {
     /// Release from which the jobs run; `None` if the group runs no jobs.
@@ -43,9 +44,10 @@ pub struct JobSchedule {
 /// State of one job in one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduledJob {
-    /// Name and times.
+    /// The job's name, schedule and timeout.
     pub title: JobSummary,
-    /// Whether further runs are due. The release in service may no longer have the job, or the group has turned jobs off.
+    /// Whether further runs are due. False if the release in service does not have the job, or the
+    /// group has turned jobs off.
     pub is_planned: bool,
     /// Time up to which every run is decided.
     pub until: UnixTime,
@@ -60,16 +62,15 @@ pub struct ScheduledJob {
 pub struct RunId {
     /// Group that runs the job.
     pub group: GroupName,
-    /// Name of the job.
     pub job: JobName,
-    /// Time that the schedule names.
+    /// Scheduled time of the run.
     pub due: UnixTime,
 }
 
 /// Run that the leader has given to a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenRun {
-    /// Time that the schedule names.
+    /// Scheduled time of the run.
     pub due: UnixTime,
     /// Server that runs the job.
     pub node: NodeId,
@@ -77,7 +78,7 @@ pub struct OpenRun {
     pub release: ReleaseId,
     /// Time limit of the job in that release.
     pub timeout: Duration,
-    /// Nonce of the request with which the server has begun.
+    /// Nonce of the server's `Begin` request, or `None` if the run has not begun.
     pub begun: Option<Nonce>,
 }
 
@@ -88,9 +89,8 @@ pub struct PastRun {
     pub index: LogIndex,
     /// Time of that entry.
     pub at: UnixTime,
-    /// Time that the schedule names; of several runs, the first.
+    /// Scheduled time of the run, or of the first of several.
     pub due: UnixTime,
-    /// Result of the run.
     pub result: RunResult,
 }
 
@@ -105,25 +105,26 @@ pub enum RunResult {
     Missed(MissedRuns),
 }
 
-/// Runs in a row that did not happen.
+/// Consecutive runs that did not happen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissedRuns {
     /// Time up to which the runs are missed.
     pub until: UnixTime,
     /// Number of the runs; `None` if there are too many to count.
     pub count: Option<u32>,
-    /// Cause, for people.
+    /// The cause, as a message for admins.
     pub reason: String,
 }
 
 /// Command about jobs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobCommand {
-    /// Decision of the leader that a group's timetable follows its release and policy now.
+    /// The leader's decision to update a group's schedule from its release and policy.
     Plan(GroupName),
     /// Decision of the leader about a run.
     Decide(RunId, RunDecision),
-    /// Statement of the server to which a run is assigned. The nonce is that of its request to begin.
+    /// A report from the server that the run is assigned to. The nonce is that of its `Begin`
+    /// request.
     Report(RunId, Nonce, RunReport),
 }
 
@@ -132,7 +133,7 @@ pub enum JobCommand {
 pub enum RunDecision {
     /// Gives the run to this server, unless another one has begun.
     Assign(NodeId),
-    /// Leaves the run out, because the previous one goes on.
+    /// Skips the run, because the previous one is still running.
     Skip,
     /// Records that the run, and maybe later ones, did not happen.
     Miss(MissedRuns),
@@ -140,16 +141,18 @@ pub enum RunDecision {
     GiveUp(String),
 }
 
-/// Statement of a server about its run.
+/// A server's report about its run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunReport {
     /// The server starts the job if this entry reaches it in time.
     Begin,
-    /// The entry that lets the run begin came too late. The server has not started the job, and never will under this nonce.
+    /// The entry that lets the run begin came too late. The server has not started the job, and
+    /// never will under this nonce.
     Return,
     /// The job has ended.
     End(TaskOutcome),
-    /// Processes that the run has left behind, from this release, were killed for this reason. The nonce does not count.
+    /// Background processes that the run left behind were killed. Holds their release and the
+    /// reason. The nonce is ignored.
     Killed(#[serde(with = "Variant::<5>")] (ReleaseId, String)),
 }
 
@@ -158,19 +161,19 @@ pub enum RunReport {
 pub struct DesiredJobs<'a> {
     /// Release from which they run.
     pub release: Option<ReleaseId>,
-    /// Names and times.
+    /// Names and schedules.
     pub titles: &'a [JobSummary],
     /// Time zone of the group.
     pub zone: &'a TimeZone,
 }
 
 impl JobSchedule {
-    /// Returns whether the timetable has these jobs.
+    /// Returns whether the schedule already has the `desired` jobs.
     pub fn is_up_to_date(&self, desired: DesiredJobs<'_>) -> bool {
         self.release == desired.release && (self.release.is_none() || self.zone == *desired.zone)
     }
 
-    /// Returns whether `job` has the same times among the `desired` jobs.
+    /// Returns whether `job` is among the `desired` jobs with the same schedule.
     pub fn is_unchanged(&self, job: &ScheduledJob, desired: DesiredJobs<'_>) -> bool {
         let is_same = |title: &JobSummary| {
             title.name == job.title.name && title.schedule == job.title.schedule
@@ -185,8 +188,8 @@ impl JobSchedule {
 }
 
 impl Group {
-    /// Returns the release in service. While two are, it is the older one, because the new one may still fail. On the way back,
-    /// that is the release to which the group returns.
+    /// Returns the release in service. While two are, this is the older one, because the new one
+    /// may still fail. During a rollback, it is the release that the group returns to.
     pub fn release_in_service(&self) -> Option<ReleaseId> {
         let stable = self.stable?;
         let is_run = |release: &ReleaseId| {

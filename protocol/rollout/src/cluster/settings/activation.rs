@@ -1,4 +1,8 @@
-//! Rollouts that bring a new revision to the servers, alone or with a release.
+//! How a new settings revision reaches the servers: in a rollout of its own, or together with a
+//! release.
+//!
+//! A revision is on trial while a rollout has brought it to some servers, and in force once the
+//! rollout completes.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,9 +23,10 @@ use baton_base::mutant::{self, Mutant};
 pub struct SettingsTransition {
     /// New revision.
     pub to: RevisionId,
-    /// Names of the settings that change, for people.
+    /// Names of the settings that change, for display.
     pub names: String,
-    /// Whether the rollout has turned back. Its phase no longer tells once it is aborted.
+    /// Whether the rollout has started to roll back. Stored here because the phase does not show
+    /// that after an abort.
     pub is_taken_back: bool,
 }
 
@@ -69,7 +74,8 @@ impl Group {
         self.rollouts.last().filter(|rollout| !rollout.is_settled())
     }
 
-    /// Returns the revision that the last rollout has brought to some servers, and has neither completed nor taken back.
+    /// Returns the revision that the last rollout has brought to some servers, and has neither
+    /// completed nor taken back.
     fn on_trial(&self) -> Option<(ReleaseId, RevisionId)> {
         let last = self.unsettled_rollout()?;
         let step = last.settings.as_ref().filter(|transition| {
@@ -78,12 +84,12 @@ impl Group {
         Some((last.release, step.to))
     }
 
-    /// Returns the revision of the last rollout, as far as it has come.
+    /// Returns the revision on trial, or else the one in force.
     pub(in crate::cluster) fn last_settings(&self) -> RevisionId {
         self.on_trial().map_or(self.settings.in_force, |(_, id)| id)
     }
 
-    /// Returns whether any server may lack the newest settings, so that a rollout has something to bring.
+    /// Returns whether some server may not have the newest settings, so that a rollout is needed.
     pub fn needs_new_settings(&self) -> bool {
         self.settings.is_pending() || self.settings.newest != self.last_settings()
     }
@@ -92,15 +98,16 @@ impl Group {
         self.settings.prune(self.on_trial().map(|(_, id)| id).unwrap_or_default());
     }
 
-    /// Returns whether a present member runs another release than the stable one.
+    /// Returns whether a member that is not absent runs a release other than the stable one.
     pub(in crate::cluster) fn runs_several_releases(&self) -> bool {
         let is_other =
             |member: &GroupMember| member.running.is_some() && member.running != self.stable;
         self.members.values().filter(|it| it.standing != MemberState::Absent).any(is_other)
     }
 
-    /// Gives the pending changes to the rollout that `command` has just created. A way back takes none, as it must not fail.
-    /// An earlier rollout may have left the revision `last` on some servers.
+    /// Attaches the pending changes to the rollout that `command` has just created. A rollback
+    /// takes none, because it must not fail. An earlier rollout may have left the revision `last`
+    /// on some servers.
     pub(in crate::cluster) fn attach_pending_settings(
         &mut self,
         command: &ClusterCommand,
@@ -122,7 +129,8 @@ impl Group {
         self.prune_settings();
     }
 
-    /// Lets the rollout of `release` bring the newest revision, also to the servers that have the release with the revision `last`.
+    /// Makes the rollout of `release` bring the newest revision, also to servers that already run
+    /// the release with the revision `last`.
     fn attach_newest_settings(&mut self, release: ReleaseId, last: RevisionId) {
         let is_stable = self.stable == Some(release);
         let (to, revision) = (self.settings.newest, |id| self.settings.revision(id));
@@ -144,7 +152,8 @@ impl Group {
         });
     }
 
-    /// Returns whether an undo has been ordered, and has not reached all servers yet. A further one would reverse or double it.
+    /// Returns whether an undo was requested and has not reached all servers yet. Another undo
+    /// would reverse or repeat it.
     pub fn is_undoing(&self) -> bool {
         match self.settings.is_pending() {
             true => self.settings.before == Some(self.settings.newest),
@@ -160,8 +169,11 @@ impl Group {
             .filter(|member| matches!(member.standing, MemberState::Counted | MemberState::Absent))
     }
 
-    /// Takes back the change of a rollout that has just turned back. Its updated servers are behind now, and the others are not.
-    /// Changes that came with a release stay pending: the release is more likely the cause, and the next one needs them.
+    /// Reverts the settings change of a rollout that has just started to roll back. The updated
+    /// servers become outdated, and the others up to date.
+    ///
+    /// Changes that came with a release stay pending: the release is the more likely cause, and the
+    /// next release needs them.
     pub(in crate::cluster) fn revert_settings(&mut self) {
         if let Some(step) = self.active_mut().and_then(|it| it.settings.as_mut()) {
             step.is_taken_back = true;
@@ -192,13 +204,15 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns whether a change waits for the next attempt at a new release whose rollout has failed. It is likely the correction.
+    /// Returns whether a change should wait for the next attempt at a new release whose rollout has
+    /// failed. The change is probably the fix.
     pub fn keeps_settings_for_retry(&self, group: &Group) -> bool {
         self.awaits_fix(group)
             && group.active().is_some_and(|rollout| !group.completed.contains(&rollout.release))
     }
 
-    /// Gives the changes since its failure to the rollout of a new release, which a person lets go on.
+    /// When an admin continues the failed rollout of a new release, attaches the settings changes
+    /// made since the failure.
     pub(in crate::cluster) fn refresh_rollout_settings(&mut self, name: &GroupName) {
         let Some(group) = self.groups.get_mut(name).filter(|_| self.level >= Level::SIXTH) else {
             return;
@@ -248,7 +262,8 @@ impl ClusterState {
         self.create_rollout(index, verified, &new)
     }
 
-    /// Returns the revisions with which `node` starts processes of a group. New settings alone reach a server only under its permit.
+    /// Returns the revisions with which `node` starts the group's processes. A change of settings
+    /// alone reaches a server only under its permit.
     pub fn desired_settings(&self, name: &GroupName, node: NodeId) -> DesiredSettings {
         let Some(group) = self.groups.get(name) else { return DesiredSettings::default() };
         let applies_to_node = |(release, _): &(ReleaseId, RevisionId)| {

@@ -1,7 +1,9 @@
-//! Variables of builds, and whether an earlier build had the same values.
+//! The variables that a build gets, and whether an earlier build had the same values, so that it
+//! can be reused.
 //!
-//! Nothing that derives from a value is stored. One change sets one value for a name, so the same key means the same value. The values of
-//! two groups are compared in memory, by a server that can read both.
+//! Nothing derived from a value, such as a hash, is stored. Each change has its own key and sets
+//! one value per name, so the same key implies the same value. Values of two groups are compared in
+//! memory, by a server that can decrypt both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +15,12 @@ use baton_base::id::{GroupName, KeyId, NodeId};
 use baton_mesh::trust::key::SecretKey;
 use baton_release::header::Header;
 
-/// Variables that a build for a group gets: the key of the change that has set each, and the value if it can be read here.
+/// The variables for a group's build: for each, the key of the change that set it, and the value if
+/// it can be decrypted here.
 pub type BuildVariables = BTreeMap<String, (KeyId, Option<Secret>)>;
 
-/// Comparison of the builds of many releases with a build for one group. It decrypts the values of each group once.
+/// Compares the builds of many releases with a build for one group. Decrypts the values of each
+/// group only once.
 #[derive(Debug)]
 pub struct BuildComparison<'a> {
     cluster: &'a ClusterState,
@@ -27,8 +31,8 @@ pub struct BuildComparison<'a> {
 }
 
 impl ClusterState {
-    /// Returns the variables for a build of a group, as the `secret_keys` can read them. The rollout of that build brings the pending
-    /// changes, so these count.
+    /// Returns the variables for a build of the group, decrypted with `secret_keys` where possible.
+    /// Pending changes are included, because the rollout of that build will bring them.
     pub fn build_variables(&self, name: &GroupName, secret_keys: &[&SecretKey]) -> BuildVariables {
         let Some((vault, group)) = self.vault(name).zip(self.groups.get(name)) else {
             return BTreeMap::new();
@@ -42,8 +46,9 @@ impl ClusterState {
             .collect_map()
     }
 
-    /// Returns the variables that the next release of a group gets. Code of that release will see them, so only a `node` that runs the
-    /// group gets an answer, even if the `secret_keys` have the recovery key.
+    /// Returns the variables that the next release of the group gets. That release's code will see
+    /// them, so the result is `None` unless `node` is a member of the group, even if `secret_keys`
+    /// include the recovery key.
     pub fn service_variables(
         &self,
         name: &GroupName,
@@ -56,19 +61,20 @@ impl ClusterState {
         (values.len() == newest.variables.len()).then_some(values)
     }
 
-    /// Returns the member that an order has named for the builds of a group.
+    /// Returns the member that the group's definition names as its builder.
     pub fn builder_of(&self, name: &GroupName) -> Option<NodeId> {
         self.resolve_builder(self.groups.get(name)?.settings.definition.as_ref()?.builder?)
     }
 
-    /// Returns the server of a place, as long as it is a member.
+    /// Returns the server that `location` names, as long as it is a member.
     pub fn resolve_builder(&self, location: BuildLocation<NodeId>) -> Option<NodeId> {
         let BuildLocation::Server(node) = location else { return None };
         self.members.get(&node).filter(|it| !it.has_left).map(|_| node)
     }
 
-    /// Returns the variables that the `secret_keys` may hand to the server `requester`; `None` unless that is the builder. It gets no key,
-    /// because one key opens all values of a change, also those of the service.
+    /// Returns the variables to hand to the server `requester`, or `None` unless it is the group's
+    /// builder. The builder gets values and no key, because one key decrypts all values of a
+    /// change, including those that are only for the service.
     pub fn variables_for_builder(
         &self,
         name: &GroupName,
@@ -101,7 +107,7 @@ impl BuildComparison<'_> {
         self.current.iter().map(|(name, (key, _))| (name.clone(), *key)).collect_map()
     }
 
-    /// Returns the variables that are not known to have had the present values in the build of a release.
+    /// Returns the variables that may have had other values when `release` was built.
     pub fn changed_variables(&mut self, release: &Header) -> BTreeSet<String> {
         let Some(record) = &release.build else { return self.possible_variables(release) };
         let theirs = self
@@ -124,7 +130,7 @@ impl BuildComparison<'_> {
             .collect_set()
     }
 
-    /// Returns the variables with which a release without a record may have been built.
+    /// Returns the variables that a release without a build record may have been built with.
     fn possible_variables(&self, release: &Header) -> BTreeSet<String> {
         let groups = self.cluster.groups.iter();
         let may_have_built = groups.filter(|(name, group)| {

@@ -1,4 +1,5 @@
-//! A new server starts no release before it has the group's lines and its files (rule Parity of `docs/safety.md`).
+//! The consistency check for new servers (rule Parity of `docs/safety.md`). A new server starts no
+//! release until it has the group's config snippets and persistent files.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,16 +13,17 @@ use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::mutant::{self, Mutant};
 use baton_base::text::shorten;
 
-/// Comparison of a new server with its group.
+/// Result of comparing a new server with the rest of its group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consistency {
     /// The server has everything.
     Equal,
-    /// A person lets it serve as it is.
+    /// An admin lets the server serve as it is.
     Waived,
-    /// The server must wait.
+    /// The server is missing something, and must wait.
     Lacks(Inconsistency),
-    /// The leader knows of no other server that serves. This one starts without the group's files, unless it can reach that service itself.
+    /// The leader knows of no other server that is serving. This one starts without the group's
+    /// files, unless it can itself reach the group's service.
     Needed(#[serde(with = "Variant::<7>")] ()),
 }
 
@@ -45,23 +47,21 @@ pub enum Inconsistency {
     ),
 }
 
-/// Statement about a new server: its own, the leader's, or a person's waiver.
+/// A consistency result for a new server. It comes from the server itself, from the leader, or from
+/// an admin who waives the check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsistencyReport {
-    /// Group of the server.
     pub group: GroupName,
-    /// Server that is meant.
     pub node: NodeId,
-    /// Key of the lines that it was compared with.
+    /// Key of the config snippets that the server was compared with.
     pub lines: Option<KeyId>,
-    /// Result.
     pub parity: Consistency,
-    /// Person who waives; otherwise empty.
+    /// Admin who waives the check; otherwise empty.
     pub person: String,
 }
 
 impl Inconsistency {
-    /// Returns the words that follow "the server is".
+    /// Returns a phrase that completes "the server is ...".
     pub fn describe(&self) -> String {
         match self {
             Self::Comparison => "being compared with the other servers".to_owned(),
@@ -92,7 +92,8 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns why `node` may not install the group's release yet. A server that has been in service lacks nothing.
+    /// Returns why `node` may not install the group's release yet. Returns `None` for any server
+    /// that has been in service.
     pub fn inconsistency(&self, group: &Group, node: NodeId) -> Option<Inconsistency> {
         let is_new = group.members.get(&node)?.standing == MemberState::New;
         let is_compared = || group.may_share_storage() || !group.snippet_targets(node).is_empty();

@@ -1,4 +1,7 @@
-//! Definition of a group: what its servers would otherwise read in `node.toml`, as far as that gives no power over a machine.
+//! A group's definition: its servers, ports, paths and domains, stored in the log instead of in
+//! each server's `node.toml`.
+//!
+//! It holds only settings that give no control over a machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,28 +19,29 @@ use baton_base::level::Level;
 use baton_base::limits::{DOMAINS_MAX, PATH_COMPONENT_BYTES_MAX, PERSIST_MAX, WATCHERS_MAX};
 use baton_mesh::trust::certificate::MemberRole;
 
-/// Definition of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDefinition {
     /// Ports and paths of the service.
     pub layout: ServiceLayout,
-    /// Servers that run the service without a line in their files.
+    /// Servers that run the service without an entry in their `node.toml`.
     pub servers: BTreeSet<NodeId>,
-    /// Servers that may give the group to the balancer beside them.
+    /// Servers whose local balancer may serve the group.
     pub balancers: BTreeSet<NodeId>,
-    /// Place of the builds; `None` if nobody has named one.
+    /// Where releases are built, or `None` if that was never set.
     #[serde(default, with = "Field::<5>")]
     pub builder: Option<BuildLocation<NodeId>>,
-    /// Domains; `None` if nobody has named any. Those of an order replace the earlier ones.
+    /// Domains, or `None` if they were never set. A command's domains replace the earlier ones.
     #[serde(default, with = "Field::<5>")]
     pub domains: Option<GroupDomains>,
-    /// Outer balancer, if each server has its own nginx. That of an order replaces the earlier one.
+    /// The external balancer, if each server runs its own nginx. A command's value replaces the
+    /// earlier one.
     #[serde(default, with = "Field::<5>")]
     pub behind: Option<ExternalBalancer>,
-    /// Paths in containers whose databases a deployment may discard. An order adds to them, or revokes all with an empty set.
+    /// Paths in containers whose databases a deployment may discard. A command adds to them, or
+    /// clears them with an empty set.
     #[serde(default, with = "Field::<6>")]
     pub disposable: Option<BTreeSet<String>>,
-    /// Settings for nginx, which only a whole document changes.
+    /// Settings for nginx. They change only when the whole document is replaced.
     #[serde(default, with = "Field::<6>")]
     pub site: SiteSettings,
 }
@@ -55,7 +59,7 @@ pub struct GroupDomains {
 }
 
 impl GroupDomains {
-    /// Returns the domains for people.
+    /// Returns the domains as a comma-separated list for messages.
     pub fn describe(&self) -> String {
         match self.names.as_slice() {
             [] => "no domain".to_owned(),
@@ -63,10 +67,7 @@ impl GroupDomains {
         }
     }
 
-    /// Checks the number of the domains.
-    ///
-    /// # Errors
-    /// There are too many, or one is there twice.
+    /// Checks that the domains are distinct and not too many.
     pub fn check(&self) -> Result<(), String> {
         match self.names.len() <= DOMAINS_MAX
             && (&self.names).collect_set().len() == self.names.len()
@@ -89,7 +90,7 @@ pub enum BuildLocation<T> {
     Server(T),
 }
 
-/// Ports and paths of a service. A daemon starts anew when they change.
+/// Ports and paths of a service. A daemon restarts when they change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceLayout {
     /// Value of `${port}`.
@@ -98,13 +99,16 @@ pub struct ServiceLayout {
     pub second_port: Option<u16>,
     /// Paths that outlast a release.
     pub persist: BTreeSet<String>,
-    /// Kind for which a person's command prepares each new server. No daemon acts on it, because that takes the rights of root.
+    /// Kind of service that an admin's command provisions each new server for. No daemon acts on
+    /// it, because provisioning needs root.
     #[serde(default, with = "Field::<5>")]
     pub kind: Option<GroupKind>,
-    /// Whether each server is meant to have its own files in `persist`; `None` if nobody has said so.
+    /// Whether each server is meant to have its own files in `persist`, or `None` if that was never
+    /// set.
     #[serde(default, with = "Field::<5>")]
     pub separate_files: Option<bool>,
-    /// Whether the service keeps the directory that it has got for `persist`. Builds have written that path into their files.
+    /// Whether the service keeps the directory that it got for `persist` after the last path is
+    /// removed. Builds have written that path into their files.
     #[serde(default, with = "Field::<6>")]
     pub keeps_directory: bool,
 }
@@ -146,18 +150,16 @@ impl GroupKind {
 pub struct LocalDefinition {
     /// Ports and paths of the service.
     pub layout: ServiceLayout,
-    /// Whether an order has put the server into the group.
+    /// Whether the definition lists this server.
     pub is_named: bool,
 }
 
-/// Order that creates a definition, or adds to it. It can be repeated.
+/// Command that creates a definition or adds to it. It is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DefineGroup {
-    /// Group to define.
     pub group: GroupName,
     /// Parts to add.
     pub added: GroupDefinition,
-    /// Person who gave the order.
     pub person: String,
 }
 
@@ -197,7 +199,7 @@ impl GroupDefinition {
         }
     }
 
-    /// Checks that the other parts fit an outer balancer, if there is one.
+    /// Checks that the other settings are compatible with an external balancer, if there is one.
     fn check_external_balancer(&self, level: Level) -> Result<(), String> {
         let Some(behind) = &self.behind else { return Ok(()) };
         if !self.balancers.is_empty() || self.has_domains() {
@@ -206,7 +208,8 @@ impl GroupDefinition {
         if self.layout.kind.is_some_and(GroupKind::is_site) {
             return Err("the nginx of a site keeps its port open in a deployment, and needs no --behind. Let your balancer send to --port".to_owned());
         }
-        // A group that gives up its own nginx has one slot before that.
+        // A single port is allowed, because a group must go down to one slot before it can give up
+        // its own nginx.
         let only = self.layout.port.filter(|_| level >= Level::SIXTH);
         behind.check([self.layout.port, self.layout.second_port.or(only)])
     }
@@ -247,10 +250,6 @@ impl GroupDefinition {
 }
 
 impl ServiceLayout {
-    /// Checks the values.
-    ///
-    /// # Errors
-    /// A value is refused, for the returned reason.
     pub fn check(&self) -> Result<(), String> {
         let is_site = self.kind.is_some_and(GroupKind::is_site);
         match (self.port, self.second_port) {
@@ -291,7 +290,7 @@ impl ServiceLayout {
         })
     }
 
-    /// Returns whether a service that runs with `self` would lose a port by `next`.
+    /// Returns whether changing from `self` to `next` moves or removes a port.
     pub(in crate::cluster) fn loses_port(&self, next: &Self) -> bool {
         [(self.port, next.port), (self.second_port, next.second_port)]
             .iter()
@@ -365,7 +364,7 @@ impl ClusterState {
         definition.site.check().map_err(CommandRejection::InvalidState)
     }
 
-    /// Checks that the tokens of the named servers allow them the group.
+    /// Checks that the join tokens of the listed servers allow them to take part in the group.
     pub(in crate::cluster) fn check_server_rights(
         &self,
         name: &GroupName,
@@ -452,8 +451,9 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Returns the definitions that concern `node`, which has the groups in `configured`. Returns `None` while it must clear a removed
-    /// group, for which it needs the present ones.
+    /// Returns the definitions that concern `node`. `configured` tells which groups its `node.toml`
+    /// has. Returns `None` while the node must still clean up a removed group, because it needs its
+    /// current definitions for that.
     pub fn definitions_for(
         &self,
         node: NodeId,

@@ -1,4 +1,5 @@
-//! Change of settings as a person gives it, and its encryption.
+//! A settings change in plain text, as an admin submits it, and its encryption into a
+//! [`SealedChange`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,24 +28,24 @@ pub enum VariableScope {
 /// Change of `vars` and variables, in plain text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingsEdit {
-    /// Group to change.
     pub group: GroupName,
     /// New `vars`; `None` removes one.
     pub vars: BTreeMap<String, Option<String>>,
     /// New variables; `None` removes one.
     pub variables: BTreeMap<String, Option<Secret>>,
-    /// Receivers of the new variables; with `None`, each one stays as it is.
+    /// Who gets the new variables. With `None`, each variable keeps its scope.
     pub scope: Option<VariableScope>,
-    /// Moment at which the services get the change.
+    /// When the services get the change.
     pub activation: SettingsActivation,
-    /// Person who gives the order.
+    /// Admin who submits the change.
     pub person: String,
 }
 
-/// Refuses a change that no group has room for. This comes before any encryption, which would hold up the node for seconds.
+/// Rejects a change that no group has room for. Call this before encrypting, which would block the
+/// node for seconds.
 ///
 /// # Errors
-/// The change has too many names or bytes, or one value is too long or no text.
+/// The change has too many names or bytes, or a value is too long or is not text.
 pub fn check_size(
     vars: &BTreeMap<String, Option<String>>,
     variables: &BTreeMap<String, Option<Secret>>,
@@ -64,7 +65,8 @@ pub fn check_size(
     if bytes > SETTINGS_BYTES_MAX { Err(too_large()) } else { Ok(()) }
 }
 
-/// Refuses a value that a process cannot get as it is. systemd drops one with a character that Unicode reserves.
+/// Rejects a value that cannot be passed to a process unchanged. systemd drops a value that
+/// contains a Unicode noncharacter.
 fn check_value(name: &str, Secret(value): &Secret) -> Result<(), String> {
     let is_reserved = |character: char| {
         ('\u{fdd0}'..='\u{fdef}').contains(&character) || u32::from(character) & 0xfffe == 0xfffe
@@ -84,7 +86,8 @@ impl ClusterState {
         self.mesh().map(|(mesh, _)| Vault { mesh, group })
     }
 
-    /// Removes from an edit what would change nothing, as far as the `secret_keys` can read the present values.
+    /// Removes the parts of `edit` that would change nothing, as far as `secret_keys` can decrypt
+    /// the current values.
     pub fn drop_unchanged(&self, edit: &mut SettingsEdit, secret_keys: &[&SecretKey]) {
         let Some((vault, group)) = self.vault(&edit.group).zip(self.groups.get(&edit.group)) else {
             return;
@@ -105,7 +108,7 @@ impl ClusterState {
     /// Encrypts an edit with `key`, which must be new and random.
     ///
     /// # Errors
-    /// The log would refuse the change, or a value is no text.
+    /// The change would be rejected, or a value is not text.
     pub fn seal(
         &self,
         edit: &SettingsEdit,
@@ -145,7 +148,7 @@ impl ClusterState {
             build_only,
             restores: None,
         };
-        // A command that is too large would get no answer.
+        // Check the size here, because an oversized command would never get a response.
         settings.newest_with_build_only().with_change(&change, UnixTime::default())?;
         Ok(change)
     }

@@ -1,7 +1,8 @@
-//! Keys of the variables.
+//! Encryption of a group's variables.
 //!
-//! Each change has a new key, to which its values are sealed. So whoever changes a value need not read the others, and a server that
-//! was removed cannot read it. The log has a copy of that key for each server of the group, and one for the recovery key.
+//! Each change has a new key, to which its values are sealed (encrypted). So an admin can change
+//! one value without reading the others, and a removed server cannot read the new value. The log
+//! holds an encrypted copy of that key for each server of the group, and one for the recovery key.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,10 +23,11 @@ use baton_mesh::trust::key::Signature;
 use baton_mesh::trust::key::{self, SecretKey, SignaturePurpose};
 use baton_mesh::trust::sealing::{OVERHEAD_BYTES, SealedBox};
 
-/// Maximum number of copies in one command. Further ones follow in the next.
+/// Maximum number of key copies in one command. The rest follow in the next.
 pub const KEY_COPIES_MAX: usize = 512;
 
-/// Values are filled up to a multiple of this many bytes, so that the log does not tell the length of a password.
+/// Values are padded to a multiple of this many bytes, so that the log does not reveal the length
+/// of a password.
 const PADDING_BLOCK_BYTES: usize = 64;
 
 /// Value of a variable. `Debug` does not show it.
@@ -40,7 +42,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Copies of a key.
+/// Encrypted copies of a change's key, one for each reader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyCopies {
     /// Copy for the mesh's root key.
@@ -58,21 +60,20 @@ pub struct SharedKey {
     pub reader: NodeId,
     /// Key, sealed to that server.
     pub copy: SealedBox,
-    /// Signature of that key. No other member can fill the place with a useless copy.
+    /// Signature by the copied key, so that a member without the key cannot store a useless copy.
     pub proof: Signature,
 }
 
-/// Group of a mesh. Everything is sealed for one, so that a copy of it is useless in another group.
+/// Encrypts and decrypts the secrets of one group. Each ciphertext is bound to the mesh and the
+/// group, so a copy of it is useless in another group.
 #[derive(Clone, Copy, Debug)]
 pub struct Vault<'a> {
-    /// Mesh of the group.
     pub mesh: MeshId,
-    /// Name of the group.
     pub group: &'a GroupName,
 }
 
 impl Vault<'_> {
-    /// Returns the context of the value of a variable; `None` stands for a key.
+    /// Returns the encryption context for the value of `variable`, or for a key copy if `None`.
     pub(super) fn context(self, variable: Option<&str>) -> Vec<u8> {
         codec::encode(&("baton variables v1", self.mesh, self.group, variable))
     }
@@ -87,7 +88,7 @@ impl Vault<'_> {
         SealedBox::new(&key.public(), &self.context(Some(name)), &text, key)
     }
 
-    /// Returns a key from the copy for `holder`, which is the key of a server or the root key.
+    /// Decrypts a change's key from the copy for `holder`, which is a server's key or the root key.
     pub(super) fn unwrap_key(
         self,
         id: KeyId,
@@ -102,7 +103,7 @@ impl Vault<'_> {
         Some(SecretKey::from_seed(seed)).filter(|key| key.public() == id.0)
     }
 
-    /// Returns the variables of a revision that any of the `secret_keys` can read.
+    /// Decrypts those variables of a revision that any of `secret_keys` can read.
     pub fn open(
         self,
         keys: &BTreeMap<KeyId, KeyCopies>,
@@ -142,9 +143,9 @@ fn has_key_copy_length(sealed: &SealedBox) -> bool {
 }
 
 impl ReplicatedSettings {
-    /// Returns whether `node` has a copy of each key.
+    /// Returns whether `node` has a copy of every key that it needs.
     pub fn is_readable_by(&self, node: NodeId) -> bool {
-        // A key that only an undo would need may be lost with its servers.
+        // Ignore keys that only an undo would need. They may have been lost with their servers.
         let needed = self
             .revisions
             .iter()
@@ -170,7 +171,8 @@ impl ReplicatedSettings {
 }
 
 impl ClusterState {
-    /// Returns whether `node` may read the variables of a group: it is in the group, and an order or its token has named that very group.
+    /// Returns whether `node` may read the variables of a group. It must be in the group, and an
+    /// operator or its join token must have named that specific group.
     pub fn may_read(&self, name: &GroupName, node: NodeId) -> bool {
         let is_in = self.groups.get(name).is_some_and(|group| {
             group.members.contains_key(&node)
@@ -196,13 +198,15 @@ impl ClusterState {
             .collect_set()
     }
 
-    /// Returns whether `node` cannot run the service of a group until a person admits it.
+    /// Returns whether `node` cannot run the group's service until an admin admits it to the
+    /// group's secrets.
     pub fn is_denied_secrets(&self, name: &GroupName, node: NodeId) -> bool {
         self.groups.get(name).is_some_and(|it| !it.settings.keys.is_empty())
             && !self.may_read(name, node)
     }
 
-    /// Returns whether `node` has never been ready, and cannot read the variables. A first deployment waits for keys that are on their way.
+    /// Returns whether `node` has never been ready and cannot read the variables, so that tasks
+    /// skip it. A first deployment instead waits for key copies that are still to come.
     pub fn is_new_without_secrets(&self, name: &GroupName, node: NodeId) -> bool {
         self.groups.get(name).is_some_and(|group| {
             self.level >= Level::SIXTH
@@ -223,7 +227,8 @@ impl ClusterState {
             .filter(move |node| !self.is_new_without_secrets(name, *node))
     }
 
-    /// Returns the copies of a new key that the log keeps.
+    /// Validates the copies of a new key, and returns those for servers that may read the group's
+    /// variables.
     pub(super) fn checked_copies(
         &self,
         name: &GroupName,
@@ -239,7 +244,8 @@ impl ClusterState {
         Ok(copies)
     }
 
-    /// Refuses variables while a server counts that could not start with them.
+    /// Rejects variables while a counted or absent server may not read them, and so could not
+    /// start.
     pub(super) fn check_all_can_read(
         &self,
         name: &GroupName,
@@ -251,7 +257,7 @@ impl ClusterState {
         let unadmitted = Vec::from_iter(unadmitted.take(20).map(|node| self.node_name(node)));
         match unadmitted.first().filter(|_| !revision.variables.is_empty()) {
             Some(first) => {
-                // The text of a refusal is replicated, so daemons below the seventh level must get the same one.
+                // Rejection messages are replicated, so the text must not change below level 7.
                 let alternative = match self.level >= Level::SEVENTH && group.present().count() <= 1
                 {
                     true => String::new(),
@@ -269,7 +275,7 @@ impl ClusterState {
         }
     }
 
-    /// Returns each key of a group with a server that lacks its copy.
+    /// Returns each pair of a key and a server that should have a copy of it, but has none.
     pub fn missing_copies(&self, name: &GroupName) -> Vec<(KeyId, NodeId)> {
         let Some(keys) =
             self.groups.get(name).map(|it| &it.settings.keys).filter(|it| !it.is_empty())

@@ -1,10 +1,14 @@
-//! Settings of a group that live in the log (rules Settings and Secrets of `docs/safety.md`).
+//! The replicated settings of a group (rules Settings and Secrets of `docs/safety.md`).
 //!
-//! * [`definition`]: servers, ports and `persist`, as the log stores them
-//! * [`revision`]: `vars` and variables, which a rollout brings to the servers; `activation`: that rollout
-//! * [`keys`]: who can read the variables; [`edit`]: a person's change, before it is encrypted
-//! * `builds`: the variables of a build, and whether an earlier build had the same values
-//! * [`snippets`]: a person's own lines for nginx and PHP; [`consistency`]: whether a new server equals the others
+//! `vars` are plain values for the `${name}` placeholders in `baton.toml`. Variables are the
+//! service's environment variables, which are stored encrypted. A revision is one state of both.
+//!
+//! - [`definition`]: servers, ports and `persist`, as the log stores them
+//! - [`revision`]: revisions; `activation`: the rollout that brings one to the servers
+//! - [`keys`]: who can decrypt the variables; [`edit`]: an admin's change before it is encrypted
+//! - `builds`: the variables of a build, and whether an earlier build had the same values
+//! - [`snippets`]: config snippets for nginx and PHP; [`consistency`]: whether a new server is
+//!   consistent with the others
 
 mod activation;
 mod builds;
@@ -41,38 +45,40 @@ use keys::{KeyCopies, SharedKey};
 use revision::{Revision, SealedChange, Variable};
 use snippets::{SealedSnippets, SnippetsCommand};
 
-/// Settings of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicatedSettings {
-    /// Definition; `None` if only the files of its servers describe the group.
+    /// The group's definition, or `None` if only the `node.toml` files of its servers describe it.
     pub definition: Option<GroupDefinition>,
     /// Revision that the last rollout has completed.
     pub in_force: RevisionId,
-    /// Revision with all changes, also those that wait for a rollout.
+    /// Revision with all changes, including those that wait for a rollout.
     pub newest: RevisionId,
-    /// These two revisions, that of the last rollout, and that before the one in force.
+    /// The revisions that may still be needed: `in_force`, `newest`, `before`, and that of the last
+    /// rollout.
     revisions: BTreeMap<RevisionId, Arc<Revision>>,
-    /// Keys of the variables in these revisions.
+    /// Encryption keys of the variables in these revisions.
     keys: Arc<BTreeMap<KeyId, KeyCopies>>,
-    /// Variables that no service gets. They are in no revision, so their changes hold at once, and restart nothing.
+    /// Variables that only builds get. They are in no revision, so a change takes effect at once
+    /// and restarts nothing.
     #[serde(with = "Field::<5>")]
     build_only: BTreeMap<String, Variable>,
-    /// Revision that was in force before the present one, unless that one has undone it.
+    /// Revision that was in force before the current one, for an undo. `None` if the current one is
+    /// itself the result of an undo.
     #[serde(with = "Field::<5>")]
     pub before: Option<RevisionId>,
-    /// Own lines for nginx and PHP.
+    /// The admin's config snippets for nginx and PHP, encrypted.
     #[serde(with = "Field::<6>")]
     pub lines: Option<Arc<SealedSnippets>>,
-    /// Comparison of each server with the group, from when it was new.
+    /// Result of the consistency check of each server, from when the server was new.
     #[serde(with = "Field::<6>")]
     parity: BTreeMap<NodeId, Consistency>,
-    /// Traces of the changes of the group's document.
+    /// Bookkeeping about the changes to the group's document.
     #[serde(with = "Field::<6>")]
     pub edits: DocumentEdits,
     /// Maintenance and freeze, while they last.
     #[serde(with = "Field::<6>")]
     pub suspensions: BTreeMap<SuspensionKind, Suspension>,
-    /// Server for the workers with `once`.
+    /// The singleton lease: which server may run the `once` workers.
     #[serde(with = "Field::<6>")]
     pub seat: Option<SingletonLease>,
 }
@@ -84,27 +90,28 @@ pub enum SettingsCommand {
     Define(DefineGroup),
     /// Changes `vars` and variables.
     Change(SealedChange),
-    /// Passes keys on to servers that have come later.
+    /// Passes encryption keys on to servers that joined later.
     Share(GroupName, Vec<SharedKey>),
-    /// Replaces the own lines.
+    /// Replaces the config snippets.
     Lines(#[serde(with = "Variant::<6>")] SnippetsCommand),
-    /// States whether a new server may start.
+    /// Reports the consistency check of a new server, which decides whether it may start.
     Parity(#[serde(with = "Variant::<6>")] ConsistencyReport),
     /// Replaces the document of a group.
     Replace(#[serde(with = "Variant::<6>")] Box<ReplaceDocument>),
     /// Begins or ends the maintenance of a group, or its freeze.
     Suspend(#[serde(with = "Variant::<6>")] SuspensionCommand),
-    /// Changes the seat of a group.
+    /// Grants, recalls or frees the singleton lease of a group.
     Seat(#[serde(with = "Variant::<6>")] (GroupName, LeaseChange)),
 }
 
 impl ReplicatedSettings {
-    /// Returns a revision. An unknown one is empty, as that before the first change.
+    /// Returns a revision. An unknown id gives the empty revision, like the one before the first
+    /// change.
     pub fn revision(&self, id: RevisionId) -> Arc<Revision> {
         self.revisions.get(&id).cloned().unwrap_or_default()
     }
 
-    /// Returns the newest revision, together with the variables for builds only.
+    /// Returns the newest revision together with the build-only variables.
     pub fn newest_with_build_only(&self) -> Revision {
         let mut all = Arc::unwrap_or_clone(self.revision(self.newest));
         all.variables.extend(self.build_only.clone());
@@ -120,7 +127,7 @@ impl ReplicatedSettings {
         Some(if for_builds { VariableScope::Both } else { VariableScope::Service })
     }
 
-    /// Returns the keys of the variables.
+    /// Returns the encryption keys of the variables.
     pub fn keys(&self) -> &BTreeMap<KeyId, KeyCopies> {
         &self.keys
     }
@@ -130,12 +137,14 @@ impl ReplicatedSettings {
         self.newest != self.in_force
     }
 
-    /// Returns the revision that an undo brings back: the one in force if changes wait, or else the one before it.
+    /// Returns the revision that an undo brings back: the one in force if changes wait, or else the
+    /// one before it.
     pub fn undo_target(&self) -> Option<RevisionId> {
         if self.is_pending() { Some(self.in_force) } else { self.before }
     }
 
-    /// Forgets the revisions that nobody can start any more, and their keys. That of the last rollout is `on_trial`.
+    /// Drops the revisions that no server can start with anymore, and their keys. `on_trial` is the
+    /// revision of the last rollout.
     fn prune(&mut self, on_trial: RevisionId) {
         let kept = [self.in_force, self.newest, on_trial];
         self.revisions.retain(|id, _| kept.contains(id) || self.before == Some(*id));
@@ -146,7 +155,8 @@ impl ReplicatedSettings {
             .retain(|key, _| snippets_key == Some(*key) || variables().any(|it| it.key == *key));
     }
 
-    /// Returns the settings for a mesh with another root key, in which nobody could read the variables.
+    /// Returns the settings for a mesh with a new root key. The variables are dropped, because
+    /// nobody there could decrypt them.
     pub(super) fn for_new_mesh(&self) -> Self {
         let vars = self.revision(self.in_force).vars.clone();
         let revision = Arc::new(Revision { vars, variables: BTreeMap::new() });
@@ -161,12 +171,13 @@ impl ReplicatedSettings {
             keys: Arc::default(),
             build_only: BTreeMap::new(),
             before: None,
-            // Nobody can read them there, so new servers wait until a person gives them again.
+            // Nobody can decrypt the snippets there, so new servers wait until an admin supplies
+            // them again.
             lines: self.lines.clone(),
             parity: BTreeMap::new(),
             edits: DocumentEdits::default(),
             suspensions: self.suspensions.clone(),
-            // Its server may still run the workers.
+            // The holder of the lease may still be running the workers.
             seat: self.seat,
         }
     }

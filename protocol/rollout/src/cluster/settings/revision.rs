@@ -1,4 +1,5 @@
-//! Revisions of a group's `vars` and variables.
+//! Revisions of a group's `vars` (plain placeholder values) and variables (encrypted environment
+//! variables), and the command that changes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,10 +22,10 @@ use baton_base::text;
 use baton_base::time::UnixTime;
 use baton_mesh::trust::sealing::SealedBox;
 
-/// State of the `vars` and the variables.
+/// One state of a group's `vars` and variables.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revision {
-    /// Values of the `${name}` placeholders in `baton.toml`. They are no secrets.
+    /// Values of the `${name}` placeholders in `baton.toml`. They are not secret.
     pub vars: BTreeMap<String, String>,
     /// Environment variables of the service.
     pub variables: BTreeMap<String, Variable>,
@@ -43,7 +44,7 @@ pub struct Variable {
     pub set_at: UnixTime,
 }
 
-/// Moment at which a change reaches the services.
+/// When a change reaches the services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SettingsActivation {
     /// A rollout restarts the services now.
@@ -54,10 +55,9 @@ pub enum SettingsActivation {
     Deferred,
 }
 
-/// Order that changes `vars` and variables.
+/// Command that changes `vars` and variables. The variables are already encrypted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedChange {
-    /// Group to change.
     pub group: GroupName,
     /// New `vars`; `None` removes one.
     pub vars: BTreeMap<String, Option<String>>,
@@ -65,9 +65,7 @@ pub struct SealedChange {
     pub variables: BTreeMap<String, Option<(SealedBox, bool)>>,
     /// Key to which these values are sealed, with its copies.
     pub key: (KeyId, KeyCopies),
-    /// Moment at which the services get the change.
     pub activation: SettingsActivation,
-    /// Person who gave the order.
     pub person: String,
     /// Names of the new variables that only builds get.
     #[serde(with = "Field::<5>")]
@@ -77,10 +75,8 @@ pub struct SealedChange {
     pub restores: Option<RevisionId>,
 }
 
-/// Checks the name of a variable.
-///
-/// # Errors
-/// The reason, for people. It does not quote the name, which may be a secret in the wrong place.
+/// Checks the name of a variable. The error message does not quote the name, which may be a secret
+/// typed in the wrong place.
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_valid = name.starts_with(|it: char| !it.is_ascii_digit())
         && name.len() <= VARIABLE_NAME_BYTES_MAX
@@ -90,7 +86,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
     })
 }
 
-/// Returns the refusal of settings that exceed their limits.
+/// Returns the rejection for settings that exceed their limits.
 pub(super) fn too_large() -> CommandRejection {
     CommandRejection::Limit(format!(
         "a group has at most {VARIABLES_MAX} variables, with {} KiB in all",
@@ -98,7 +94,7 @@ pub(super) fn too_large() -> CommandRejection {
     ))
 }
 
-/// Returns names as a text of bounded length.
+/// Joins names with commas, and truncates the result.
 pub(super) fn join_names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let names = Vec::from_iter(names.into_iter().map(String::as_str));
     text::shorten(&names.join(", "), REASON_BYTES_MAX / 4)
@@ -192,7 +188,7 @@ impl ClusterState {
     ) -> Result<Vec<ClusterEvent>, CommandRejection> {
         let name = &change.group;
         let before = self.group(name)?.clone();
-        // The change would build on values that may be taken back in a moment.
+        // The change would build on values that may be rolled back in a moment.
         if let Some(active) = before
             .active()
             .filter(|rollout| rollout.is_settings_only() && !self.awaits_fix(&before))
@@ -226,7 +222,8 @@ impl ClusterState {
         Ok(events)
     }
 
-    /// Refuses an undo to another revision than the one before the last change, or to one that a server cannot read.
+    /// Rejects an undo to any revision but the one before the last change, or to one that a server
+    /// cannot decrypt.
     fn check_undo(&self, name: &GroupName, id: RevisionId) -> Result<(), CommandRejection> {
         let group = self.group(name)?;
         if group.settings.undo_target() != Some(id) {
@@ -250,7 +247,8 @@ impl ClusterState {
 }
 
 impl ReplicatedSettings {
-    /// Takes the variables for builds only out of `all`, and keeps them. Returns the rest, which the services get.
+    /// Moves the build-only variables from `all` to `self`. Returns the rest, which the services
+    /// get.
     fn split_off_build_only(
         &mut self,
         mut all: Revision,

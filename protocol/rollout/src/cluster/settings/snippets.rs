@@ -1,4 +1,5 @@
-//! A person's own lines for nginx and PHP, with the files beside them. The log keeps them sealed, and no daemon writes them.
+//! An admin's config snippets for nginx and PHP, and the files that they refer to. The log stores
+//! them encrypted, and no daemon writes them to disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,15 +17,14 @@ use baton_base::id::{GroupName, KeyId, NodeId};
 use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::sealing::SealedBox;
 
-/// Files of one group, and their bytes together.
+/// Maximum number of snippet files in one group.
 pub const SNIPPET_FILES_MAX: usize = 64;
-/// See [`SNIPPET_FILES_MAX`].
+/// Maximum total size of a group's snippet files.
 pub const SNIPPETS_BYTES_MAX: usize = 96 * 1024;
 
-/// Bytes of a file's name.
 const FILE_NAME_BYTES_MAX: usize = 100;
 
-/// Stands in the place of a variable's name when the lines are sealed. No variable can have it.
+/// Takes the place of a variable's name in the encryption context. It is not a valid variable name.
 const SNIPPETS_CONTEXT: &str = "own lines";
 
 /// Program that a file is for.
@@ -42,7 +42,7 @@ pub enum SnippetTarget {
 }
 
 impl SnippetTarget {
-    /// Returns the part and the last name of a path; `None` if no file may have it.
+    /// Splits a path into its target and its file name. Returns `None` if the path is not allowed.
     pub fn parse_path(path: &str) -> Option<(Self, &str)> {
         let (part, name) = match path.split_once('/') {
             Some(("domain", name)) => (Self::Domain, name),
@@ -56,7 +56,8 @@ impl SnippetTarget {
             .then_some((part, name))
     }
 
-    /// Returns the parts that a server or a balancer of a group gets.
+    /// Returns the targets that a node needs, given whether it runs the service and whether it runs
+    /// the proxy.
     pub fn for_role(serves: bool, is_proxy: bool) -> BTreeSet<Self> {
         let all = [(Self::Domain, is_proxy), (Self::Site, serves), (Self::Php, serves)];
         all.into_iter().filter_map(|(part, applies)| applies.then_some(part)).collect_set()
@@ -71,9 +72,6 @@ pub struct ConfigSnippets(pub BTreeMap<String, Secret>);
 
 impl ConfigSnippets {
     /// Checks the paths and the size.
-    ///
-    /// # Errors
-    /// The reason, with the file.
     pub fn check(&self) -> Result<(), String> {
         if let Some(path) = self.0.keys().find(|path| SnippetTarget::parse_path(path).is_none()) {
             return Err(format!(
@@ -93,17 +91,17 @@ impl ConfigSnippets {
         Ok(())
     }
 
-    /// Returns the word by which a person agrees to exactly these files.
+    /// Returns the hash with which an admin confirms exactly these files.
     pub fn hash(&self) -> String {
         blake3::hash(self.joined().as_bytes()).to_hex().chars().take(32).collect()
     }
 
-    /// Returns the parts that have a file.
+    /// Returns the targets that have a file.
     pub fn targets(&self) -> BTreeSet<SnippetTarget> {
         self.0.keys().filter_map(|path| Some(SnippetTarget::parse_path(path)?.0)).collect_set()
     }
 
-    /// Returns the files of some parts.
+    /// Returns only the files for these targets.
     #[must_use]
     pub fn for_targets(&self, parts: &BTreeSet<SnippetTarget>) -> Self {
         let mut files = self.0.clone();
@@ -123,30 +121,28 @@ impl ConfigSnippets {
     }
 }
 
-/// Lines as the log has them.
+/// Encrypted config snippets, as the log stores them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedSnippets {
-    /// Key of the text, which is new for each change.
+    /// Key that `text` is sealed to. Each change has a new one.
     pub key: KeyId,
-    /// Parts that have a file.
+    /// Targets that have a file.
     pub parts: BTreeSet<SnippetTarget>,
     /// All files.
     pub text: SealedBox,
 }
 
-/// Order that replaces the lines of a group.
+/// Command that replaces the config snippets of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnippetsCommand {
-    /// Group that gets them.
     pub group: GroupName,
-    /// New lines, with the copies of their key; `None` removes all.
+    /// The new snippets with the copies of their key, or `None` to remove all.
     pub lines: Option<(SealedSnippets, KeyCopies)>,
-    /// Person who gave the order.
     pub person: String,
 }
 
 impl Group {
-    /// Returns the parts of the group's lines that `node` must have.
+    /// Returns the snippet targets whose files `node` must have.
     pub fn snippet_targets(&self, node: NodeId) -> BTreeSet<SnippetTarget> {
         let Some(snippets) = &self.settings.lines else { return BTreeSet::new() };
         let serves = self.members.contains_key(&node);
@@ -157,7 +153,8 @@ impl Group {
 }
 
 impl ClusterState {
-    /// Returns the servers and the balancers of a group. Each can read all lines, so that they outlast the only balancer.
+    /// Returns the servers and the balancers of a group. Each can decrypt all snippets, so that
+    /// these survive the loss of the only balancer.
     pub(super) fn snippet_readers(&self, name: &GroupName) -> BTreeSet<NodeId> {
         let definition = self.groups.get(name).and_then(|group| group.settings.definition.as_ref());
         let balancers = definition.into_iter().flat_map(|definition| &definition.balancers);
@@ -166,10 +163,11 @@ impl ClusterState {
         present.copied().chain(self.readers(name)).collect_set()
     }
 
-    /// Returns the order for new lines, sealed to a new `key`. The node `by` which it is given can read them, too.
+    /// Builds the command that sets new snippets, sealed to a new `key`. The submitting node `by`
+    /// can decrypt them too.
     ///
     /// # Errors
-    /// There is no such group, or the lines are not valid.
+    /// There is no such group, or the snippets are not valid.
     pub fn seal_snippets(
         &self,
         group: &GroupName,
@@ -202,7 +200,7 @@ impl ClusterState {
         Ok(SnippetsCommand { group: group.clone(), lines: snippets, person })
     }
 
-    /// Returns the lines of a group; `None` if none of the `secret_keys` can read them.
+    /// Decrypts the snippets of a group. Returns `None` if none of `secret_keys` can.
     pub fn open_snippets(
         &self,
         group: &GroupName,

@@ -1,4 +1,4 @@
-//! Tests of the settings in the log.
+//! Tests of group settings: rolling out variables, and who can decrypt them.
 
 mod builds;
 mod snippets;
@@ -45,7 +45,7 @@ fn definition(group: &GroupName, servers: &[u8], port: u16) -> ClusterCommand {
 }
 
 impl TestCluster {
-    /// Returns a mesh at rest, whose three servers are named for their group.
+    /// Returns an idle cluster whose group definition lists its three servers.
     fn with_definition() -> Self {
         let mut mesh = Self::new(3, "1");
         mesh.raise_level();
@@ -315,7 +315,8 @@ fn a_new_group_does_not_inherit_the_admissions_of_a_removed_one() {
     assert!(!is_admitted(&mesh));
 }
 
-/// The holder of the recovery key passes keys on by itself, and must not be led to give those of production to staging.
+/// The holder of the recovery key passes keys on automatically, and must not be tricked into giving
+/// production's keys to staging.
 #[test]
 fn a_key_that_is_copied_into_another_group_opens_nothing_there() {
     let mut mesh = TestCluster::with_definition();

@@ -1,8 +1,8 @@
-//! Stored forms of the commands and the state.
+//! Golden tests that pin the stored encoding of the commands and of the cluster state.
 
 use super::*;
 
-/// Returns the commands about crashes, errors and the way back.
+/// Returns the encoded commands about crashes, errors and rollbacks.
 fn health_and_rollback_encodings() -> Vec<(&'static str, Vec<u8>)> {
     use crate::agent::report::CrashReport;
     use crate::agent::request_counts::RequestCount;
@@ -58,7 +58,8 @@ fn health_and_rollback_encodings() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Covers every command and the resulting state, as they are stored in logs, snapshots and on disks.
+/// Covers every command and the resulting state, as they are stored in logs, snapshots and on
+/// disks.
 #[test]
 fn command_and_state_encodings_match_golden_file() {
     let mut mesh = TestCluster::new(5, "1");

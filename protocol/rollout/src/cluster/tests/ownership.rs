@@ -1,4 +1,4 @@
-//! Orders of a key that may only deploy.
+//! Tests of what a deploy key may do with a rollout.
 
 use super::*;
 use crate::cluster::ownership::KeyRejection;

@@ -1,4 +1,4 @@
-//! Commands that the replicated state refuses, whoever proposes them.
+//! Tests of the commands that the cluster state rejects, whoever proposes them.
 
 use super::*;
 
@@ -173,7 +173,7 @@ fn a_group_on_two_releases_is_not_restarted() {
     assert!(refused.to_string().contains("more than one release"), "{refused}");
 }
 
-/// The judgment does not name the holder of the closed permit, which may be unhealthy.
+/// The decision does not list the holder of the closed permit, which may be unhealthy.
 #[test]
 fn grant_decided_before_an_unproven_close_is_rejected() {
     let mut mesh = TestCluster::new(8, "1");
@@ -228,7 +228,8 @@ fn permit_closes_only_on_proof_from_the_incarnation_that_began_it() {
     );
 }
 
-/// A proof for one rollout is void once another release was wanted, because the holder may be installing that one.
+/// A proof for one rollout is void once another release has been targeted, because the holder may
+/// be installing that one.
 #[test]
 fn proof_from_an_earlier_rollout_of_the_same_release_is_rejected() {
     let mut mesh = TestCluster::new(4, "1");
@@ -311,7 +312,8 @@ fn override_of_a_begun_permit_requires_fencing() {
     assert_eq!(member.running, None, "it may come back with either release");
 }
 
-/// A new member that is ready on an old release may be replacing it already, with its service down and no permit.
+/// A new member that is ready on an old release may be replacing it already, with its service down
+/// and no permit.
 #[test]
 fn new_member_enrolls_only_with_the_currently_installable_release() {
     let mut mesh = TestCluster::new(4, "1");
@@ -443,7 +445,7 @@ fn resume_lets_failed_servers_try_again() {
     assert!(events.contains(&ClusterEvent::PermitChanged(permit, node(1))), "its holder is told");
 }
 
-/// The first failure has turned the rollout back. The second report is about the release that failed.
+/// The first failure has started a rollback. The second report is about the release that failed.
 #[test]
 fn failure_report_for_a_retargeted_permit_is_rejected() {
     let mut mesh = TestCluster::new(8, "2");
@@ -520,7 +522,8 @@ fn late_action_affects_no_other_rollout_or_stage() {
     assert!(!promoted(&mesh), "that was for the stage before");
 }
 
-/// A node in two groups has one permit for both. It cannot join the count of the second while it holds a permit.
+/// A node in two groups has one permit for both. It cannot join the count of the second while it
+/// holds a permit.
 #[test]
 fn permit_holder_cannot_enroll_in_another_group() {
     let mut mesh = TestCluster::new(4, "1");

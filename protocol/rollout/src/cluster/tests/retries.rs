@@ -1,4 +1,4 @@
-//! Rules of the sixth level: repeated orders, retries, and the consent to downtime.
+//! Tests of the level 6 rules: repeated commands, retries, and consent to downtime.
 
 use super::*;
 use crate::agent::balancer::BackendServer;

@@ -1,11 +1,15 @@
-//! Static files of a new release: no user gets its pages before every server in use can deliver these files.
+//! Holds a rollout until every server in use has the new release's static files.
+//!
+//! A page from the new release refers to these files, and the request for them may reach any
+//! server.
 
 use super::{RolloutEvaluation, SERVICE_OUTPUT_BYTES_MAX};
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 
 impl RolloutEvaluation<'_> {
-    /// Names a server in use that lacks the static files of the release. The way back does not wait for them.
+    /// Describes a server in use that is missing the static files of the release. A rollback does
+    /// not wait for them.
     pub(super) fn missing_assets(self) -> Option<String> {
         let release = self.cluster.assets_to_share(self.rollout)?;
         if self.group.completed.contains(&release) || mutant::active(Mutant::AssetsUnshared) {

@@ -1,4 +1,4 @@
-//! Reason why nothing moves in a rollout, with the remedy.
+//! Explains why a rollout makes no progress, and what the admin can do about it.
 
 use std::collections::BTreeSet;
 
@@ -15,14 +15,14 @@ use baton_base::text;
 /// Number of members that a reason names. Further ones are only counted.
 const NAMED_MAX: usize = 3;
 
-/// Maximum bytes of the complaint about each member.
+/// Maximum bytes of the description of each unavailable member.
 const DESCRIPTION_BYTES_MAX: usize = 400;
 
 impl<'a> RolloutEvaluation<'a> {
-    /// Returns why no member of `behind` gets a permit for `target`; `None` if the rollout only waits for a server that
-    /// makes progress.
+    /// Returns why no member of `behind` gets a permit for `target`; `None` if the rollout only
+    /// waits for a server that makes progress.
     pub(super) fn blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Option<String> {
-        // The cap holds up no installation.
+        // The cap does not block the installation on new members.
         if let Err(error) = self.cluster.cap_rule(self.group, true)
             && !behind.is_empty()
         {
@@ -81,7 +81,8 @@ impl<'a> RolloutEvaluation<'a> {
         Some(reason)
     }
 
-    /// Names the consent that the last server of the group needs, if that server is still to be updated.
+    /// Advises how to allow the downtime that the group's last server needs, if that server is
+    /// still to be updated.
     fn hotfix_advice(self, behind: &BTreeSet<NodeId>) -> Option<String> {
         let Self { cluster, name, group, rollout, .. } = self;
         let is_due = !group.has_downtime_consent(cluster.level())
@@ -103,12 +104,13 @@ impl<'a> RolloutEvaluation<'a> {
         })
     }
 
-    /// Whether a holder may not go on until a balancer has its new port, for which there is no deadline.
+    /// Whether a holder must wait until a balancer has its new port. That wait has no deadline.
     fn has_stale_port(self, node: NodeId) -> bool {
         self.reports.stale_port_blocker(self.now, self.cluster, self.name, node).is_some()
     }
 
-    /// Whether a holder is moving its service, which has its own deadlines, or a service only starts or waits for `min_healthy`.
+    /// Whether a holder is updating its service, which has its own deadlines, or a service is still
+    /// starting or waiting for `min_healthy`.
     fn is_any_server_progressing(self) -> bool {
         let condition = |node| self.service(node).map(|service| &service.condition);
         let moves = |node| match condition(node) {
@@ -124,7 +126,7 @@ impl<'a> RolloutEvaluation<'a> {
             }
         };
         let settles = |node| matches!(condition(node), Some(ServiceCondition::Settling));
-        // The end of maintenance is up to people, so the rollout names it as an obstacle.
+        // Only an admin can end maintenance, so the rollout reports it as a blocker.
         let mut steps = self.permits_under_cap().filter(|permit| permit.step().is_some());
         let runs = |permit: &Permit| permit.task().is_some() && !self.is_unreachable(permit.node);
         self.permits_under_cap().any(runs)
@@ -136,7 +138,8 @@ impl<'a> RolloutEvaluation<'a> {
             })
     }
 
-    /// Returns the members that are to get `target`, and work on its files. None count while a server is lost or down.
+    /// Returns the members that are to get `target` and are busy with its files. The result is
+    /// empty while a server is lost or down.
     pub(super) fn busy_disks(
         self,
         behind: &BTreeSet<NodeId>,
@@ -144,7 +147,7 @@ impl<'a> RolloutEvaluation<'a> {
     ) -> impl Iterator<Item = NodeId> {
         let is_busy = move |node: &NodeId| {
             let report = self.reports.fresh_report(self.now, self.cluster, *node);
-            // A repair or a new attempt may go on for ever.
+            // A repair or a retry may go on forever, so it does not count.
             report.is_some_and(|fresh| {
                 fresh.awaits_disk.contains(&target) && !fresh.troubles.contains_key(&target)
             })
@@ -164,7 +167,8 @@ impl<'a> RolloutEvaluation<'a> {
         ))
     }
 
-    /// Names the task of another group for which one of this group waits: a server runs one task at a time.
+    /// Describes the task of another group that a task of this group waits for. A server runs one
+    /// task at a time.
     fn other_group_task_blocker(self) -> Option<String> {
         let task = self.rollout.due_task().filter(|_| {
             self.rollout.awaits_first_task()
@@ -184,8 +188,8 @@ impl<'a> RolloutEvaluation<'a> {
         ))
     }
 
-    /// Returns the permits that take a place under this group's cap, of any rollout, and those for its tasks: on the first
-    /// deployment, no member counts yet.
+    /// Returns the permits, of any rollout, that count against this group's cap. The permits for
+    /// the group's tasks are always included, because no member counts yet on the first deployment.
     fn permits_under_cap(self) -> impl Iterator<Item = &'a Permit> {
         let disrupted = self.cluster.disrupted(self.name, self.group);
         self.cluster.permits_in(self.name).filter(move |permit| {
@@ -200,7 +204,7 @@ impl<'a> RolloutEvaluation<'a> {
         let permit = self.permits_under_cap().find(lost)?;
         let how =
             if removed(permit.node) { "was removed:" } else { "is silent: bring it back, or" };
-        // Without requests from the balancer, a task goes on.
+        // A task keeps running when the balancer sends no requests.
         let fenced = match permit.task() {
             Some(task) => format!("powered off, so that its task {} has ended", task.name),
             None => "powered off or out of the balancer".to_owned(),
@@ -215,7 +219,8 @@ impl<'a> RolloutEvaluation<'a> {
         ))
     }
 
-    /// Names the first server that a balancer could not follow. A silent server has no agent-check, and is named for that.
+    /// Describes the first server that a balancer could not follow. An unreachable server is
+    /// skipped: it has no agent-check, and is reported as unreachable instead.
     fn balancer_blocker(self) -> Option<String> {
         let blocker = |node| self.reports.balancer_blocker(self.now, self.cluster, self.name, node);
         self.group.counted().filter(|node| !self.is_unreachable(*node)).find_map(blocker)
@@ -229,7 +234,7 @@ impl<'a> RolloutEvaluation<'a> {
             self.group.counted().filter(|node| self.reports.is_duplicated(self.now, *node));
         let unhealthy = unavailable.into_iter().chain(new_members).chain(duplicates).collect_set();
         let mut named: Vec<_> = unhealthy.iter().map(|node| self.describe_member(*node)).collect();
-        // A holder that no longer counts still takes a place under the cap.
+        // A holder that does not count in the group any more still counts against the cap.
         let uncounted = self.permits_under_cap().filter(|permit| !self.group.counts(permit.node));
         named.extend(
             uncounted.map(|permit| {
@@ -283,7 +288,8 @@ impl<'a> RolloutEvaluation<'a> {
         ))
     }
 
-    /// Returns the beginning of a reason if a server has to stay for its zone.
+    /// Returns the start of a reason if a server must stay in service because it is the last one in
+    /// its zone.
     fn zone_blocker_prefix(self, behind: &BTreeSet<NodeId>) -> Option<String> {
         let budget = DisruptionBudget::for_group(self.now, self.cluster, self.reports, self.name);
         behind.iter().find_map(|node| {
@@ -294,7 +300,8 @@ impl<'a> RolloutEvaluation<'a> {
         })
     }
 
-    /// Names members for which another of their groups has no room, which matters only below the fourth level.
+    /// Describes members that the cap of another of their groups blocks. That happens only below
+    /// level 4.
     fn other_group_cap_blocker(self, behind: &BTreeSet<NodeId>) -> Option<String> {
         let budget = DisruptionBudget::for_group(self.now, self.cluster, self.reports, self.name);
         let full = |node: NodeId| {

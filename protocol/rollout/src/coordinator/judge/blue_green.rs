@@ -1,4 +1,5 @@
-//! Blue-green strategy: green starts beside blue on every server and is tested. Then one entry switches all servers.
+//! Blue-green strategy: on every server, the new instance (green) starts beside the old one (blue)
+//! and is tested. Then a single log entry switches all servers.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +51,8 @@ impl<'a> RolloutEvaluation<'a> {
         self.finish(progress)
     }
 
-    /// Starts green where it is missing, and switches once it is proven everywhere and has passed the gates.
+    /// Starts green where it is missing, and switches once it is proven everywhere and has passed
+    /// the gates.
     fn prepare(
         self,
         progress: &mut RolloutProgress,
@@ -60,7 +62,8 @@ impl<'a> RolloutEvaluation<'a> {
             return Some(self.decision_with(verdict));
         }
         let release = self.rollout.release;
-        // The way back waits neither for gates nor for servers that are away. Instances that are still kept need no permit.
+        // A rollback waits neither for gates nor for servers that are away. Instances that are
+        // still running need no permit.
         let is_rollback = self.group.completed.contains(&release);
         let servers = behind
             .iter()
@@ -93,15 +96,15 @@ impl<'a> RolloutEvaluation<'a> {
         self.decide_or_block(progress, behind, self.grant_permits(&missing, release, count_max))
     }
 
-    /// Returns whether a green instance that was proven only needs time to be proven again. One that is not ready gets a
-    /// new permit instead, whose deadline decides about the release.
+    /// Whether a proven green instance only needs time to be proven again. An instance that is not
+    /// ready gets a new permit instead, and the deadline of that permit decides about the release.
     fn is_green_recovering(self, node: NodeId) -> bool {
         let green = self.service(node).and_then(|it| it.spare_on(self.rollout.release));
         self.group.is_prepared(node)
             && matches!(green, Some(ServiceCondition::Settling | ServiceCondition::Unseen))
     }
 
-    /// Returns whether a server is silent, in maintenance, or beyond the reach of a balancer.
+    /// Whether a server is unreachable, in maintenance, or blocked by a balancer.
     fn is_away(self, node: NodeId) -> bool {
         (self.is_unreachable(node) && self.reports.has_waited_for_reports(self.now))
             || self.cluster.is_in_maintenance(node)
@@ -139,8 +142,9 @@ impl<'a> RolloutEvaluation<'a> {
             .or_else(|| evidence.unreachable_spare(now, cluster, name, node))
     }
 
-    /// Returns whether the balancers send to every proven instance of `target`, so that the second step of a switch is due.
-    /// A server that has failed since the first step does not keep all others on two releases.
+    /// Whether the balancers send to every proven instance of `target`, so that the second step of
+    /// the switch is due. A server that has failed since the first step is not waited for, or it
+    /// would keep all others on two releases.
     pub(super) fn is_overlap_over(self, target: ReleaseId) -> bool {
         let is_awaited = |node| {
             let may_serve = self.service(node).is_none_or(|service| {
@@ -157,7 +161,8 @@ impl<'a> RolloutEvaluation<'a> {
             && self.reports.receives_traffic(self.now, self.cluster, self.name, node)
     }
 
-    /// Names a server that the log has switched to `target`, and whose users are not all there yet.
+    /// Describes a server that the log has switched to `target`, but whose traffic has not fully
+    /// moved yet.
     pub(super) fn incomplete_switch(self, target: ReleaseId) -> Option<String> {
         let has_arrived = |node| {
             let Some(service) = self.service(node) else { return false };

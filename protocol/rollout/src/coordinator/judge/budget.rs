@@ -1,4 +1,5 @@
-//! Disruption budget: whether one more member may go, by the caps of the groups in which its permit counts.
+//! Disruption budget: decides whether one more member may go out of service without exceeding the
+//! cap of any group in which its permit counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,8 @@ pub(super) struct DisruptionBudget<'a> {
 struct GroupBudget<'a> {
     group: &'a Group,
     allowance: CapRule<'a>,
-    /// U without the holders of a permit for this group, as it is stored in the log.
+    /// U: unavailable members, without the holders of a permit for this group. The log stores this
+    /// set.
     unavailable: BTreeSet<NodeId>,
     /// D: members with an open permit.
     disrupted: BTreeSet<NodeId>,
@@ -31,8 +33,8 @@ struct GroupBudget<'a> {
 }
 
 impl<'a> DisruptionBudget<'a> {
-    /// Counts the members out of service in `name`. Below the fourth level, a permit also counts in every group that shares a
-    /// member with it.
+    /// Counts the members that are out of service in the group `name`. Below level 4, a permit also
+    /// counts in every group that shares a member with it.
     pub(super) fn for_group(
         now: Instant,
         cluster: &'a ClusterState,
@@ -57,7 +59,7 @@ impl<'a> DisruptionBudget<'a> {
             && (kind == PermitKind::Repair || self.emptied_zone(node).is_none())
     }
 
-    /// Returns the zone that cannot do without `node` now.
+    /// Returns the zone that would have no server left without `node`.
     pub(super) fn emptied_zone(&self, node: NodeId) -> Option<&'a ZoneName> {
         self.groups_counting(node).find_map(|(_, budget)| {
             self.cluster.emptied_zone(
@@ -68,7 +70,6 @@ impl<'a> DisruptionBudget<'a> {
         })
     }
 
-    /// Records that `node` gets a permit.
     pub(super) fn record_grant(&mut self, node: NodeId) {
         for budget in self.groups.values_mut().filter(|budget| budget.group.counts(node)) {
             budget.disrupted.insert(node);
@@ -76,7 +77,8 @@ impl<'a> DisruptionBudget<'a> {
         }
     }
 
-    /// Returns U of each group that counts `node`, without those who held a permit for that group before this judgment.
+    /// Returns the unavailable members of each group that counts `node`, except those that held a
+    /// permit for that group before this judgment.
     pub(super) fn unavailable_by_group(
         &self,
         node: NodeId,
@@ -113,8 +115,8 @@ impl<'a> GroupBudget<'a> {
         let unavailable = reports.unavailable(now, cluster, name, group);
         let disrupted = cluster.disrupted(name, group);
         let all = unavailable.union(&disrupted).copied().collect_set();
-        // A permit for another group may close with a proof that says nothing about this one. One for maintenance closes
-        // with a proof for all groups.
+        // A permit for another group may close with a proof that says nothing about this group. A
+        // maintenance permit closes with a proof for all groups.
         let proves = |node: &NodeId| {
             cluster
                 .permit_in(name, *node)

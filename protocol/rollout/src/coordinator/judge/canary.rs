@@ -1,6 +1,8 @@
-//! Canary strategy: rolling, but in each stage the updated servers get only the stage's share of the users.
+//! Canary strategy: like rolling, but in each stage the updated servers get only that stage's share
+//! of the traffic.
 //!
-//! Every server computes its own weight from the log (`fleet::canary`). The leader checks that the balancers follow.
+//! Every server computes its own weight from the log (`fleet::canary`). The leader checks that the
+//! balancers apply it.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +21,8 @@ impl RolloutEvaluation<'_> {
         if self.traffic_share_blocker(behind).is_none() {
             return self.rolling(progress, behind);
         }
-        // Time at another share proves nothing about this stage. A failed gate counts at any share.
+        // Time with a wrong traffic share proves nothing about this stage. A failed gate counts at
+        // any share.
         progress.stop_soaking();
         match self.failed_gate() {
             Some(verdict) => Some(self.decision_with(verdict)),
@@ -27,7 +30,7 @@ impl RolloutEvaluation<'_> {
         }
     }
 
-    /// Returns why the release would not get its share of the users, or does not get it yet.
+    /// Returns why the release cannot get its share of the traffic, or does not get it yet.
     pub(super) fn traffic_share_blocker(self, behind: &BTreeSet<NodeId>) -> Option<String> {
         let Self { now, cluster, reports: evidence, name, group, rollout } = self;
         let stage = group.active_canary_stage().filter(|_| !behind.is_empty())?;

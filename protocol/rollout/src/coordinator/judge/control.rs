@@ -1,4 +1,6 @@
-//! Control server: if a release is suspect and no old server is left, one goes back to be compared (rule Control of `docs/safety.md`).
+//! Control server, as in an experiment: if a release is suspect and no server runs the previous
+//! release, one server rolls back so that the two can be compared (rule Control of
+//! `docs/safety.md`).
 
 use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
 use crate::cluster::command::{Decision, RolloutVerdict};
@@ -13,24 +15,25 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_spec::task::TaskTime;
 
-/// Seconds in which the failures of a server make it the one that goes back.
+/// The server with the most failures in this many last seconds becomes the control server.
 const RECENT_SECONDS: u64 = 10;
 
 impl<'a> RolloutEvaluation<'a> {
-    /// Returns the permit under which a server goes back.
+    /// Returns the permit under which the control server rolls back.
     pub(super) fn control_permit(self) -> Option<&'a Permit> {
         self.permits().find(|permit| self.rollout.is_control(permit))
     }
 
-    /// Whether each server has the release, or has its permit.
+    /// Whether every server runs the release, or holds a permit to get it.
     pub(super) fn has_no_old_server(self) -> bool {
         self.cluster
             .pending_members(self.group, self.rollout.release)
             .all(|node| self.permits().any(|permit| permit.node == node))
     }
 
-    /// Whether all users are on the release, and baton may take them off it without a proof. A task after the rollout may have
-    /// removed what the previous release needs.
+    /// Whether all traffic is on the release, and baton may roll it back without proof. It may not
+    /// once a task after the rollout has started, because that task may have removed what the
+    /// previous release needs.
     pub(super) fn may_roll_back_unproven(self) -> bool {
         let is_final = self
             .rollout
@@ -44,12 +47,12 @@ impl<'a> RolloutEvaluation<'a> {
             && !mutant::active(Mutant::NoServerReturns)
     }
 
-    /// Whether a server could go back while another one stays on the release.
+    /// Whether one server could roll back while another stays on the release.
     pub(super) fn can_have_control(self) -> bool {
         self.rollout.switch.is_none() && !self.rollout.restart && self.group.counted().count() > 1
     }
 
-    /// Returns the decision that sends a server back, if that is due.
+    /// Returns the decision that rolls a control server back, if one is due.
     pub(super) fn start_control(self, progress: &RolloutProgress) -> Option<Decision> {
         let is_due = progress.guard.needs_control(self.now)
             && self.rollout.controls < CONTROLS_MAX
@@ -60,7 +63,8 @@ impl<'a> RolloutEvaluation<'a> {
         if let Some(permit) = self.permits().find(|permit| !self.is_unreachable(permit.node)) {
             return Some(self.decision_with(RolloutVerdict::Compare(permit.node)));
         }
-        // If one server is the cause, it shows that on the previous release.
+        // Choose the server with the most failures. If that server is the cause, it will fail on
+        // the previous release too.
         let mut members = Vec::from_iter(self.group.counted());
         members.sort_by_cached_key(|node| self.recent_failures(*node));
         members.into_iter().rev().find_map(|node| {
@@ -80,7 +84,8 @@ impl<'a> RolloutEvaluation<'a> {
             .fold(0, u64::saturating_add)
     }
 
-    /// Pauses a rollout whose previous release no longer starts. The servers that still serve must not follow it.
+    /// Pauses the rollout if the previous release does not start on the control server. The servers
+    /// that still serve must not roll back to it.
     pub(super) fn failed_control(self) -> Option<RolloutVerdict> {
         let permit = self.control_permit()?;
         Some(HoldReason::Other.pause(format!(

@@ -1,5 +1,8 @@
-//! Error guard: a release that fails clearly more requests than the previous one goes no further (rule Error guard of
-//! `docs/safety.md`).
+//! Error guard: stops a release that fails clearly more requests than the previous one (rule Error
+//! guard of `docs/safety.md`).
+//!
+//! This file runs the comparison during a rollout, and turns its result into a verdict. The
+//! statistics are in `coordinator::request_errors`.
 
 use core::time::Duration;
 
@@ -19,14 +22,16 @@ use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
-/// Pause between two looks at a release that is suspect. Its users get errors meanwhile.
+/// Interval between two checks of a suspect release. It is short because users get errors in the
+/// meantime.
 const SUSPECT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Requests in the minutes before a rollout from which a site is expected to have more in the next seconds.
+/// A site with at least this many requests in the minutes before a rollout is expected to get more
+/// in the next seconds.
 const ACTIVE_SITE_REQUESTS_MIN: u64 = 10;
 
-/// Time for which a new leader counts before a rollout goes on. It lacks the requests that may have made its predecessor wait, and
-/// slow answers count only after 20 s.
+/// How long a new leader counts requests before a rollout continues. It has not seen the requests
+/// that may have made the previous leader wait, and slow responses count only after 20 s.
 pub(super) const CATCH_UP_DURATION: Duration = Duration::from_secs(30);
 
 /// State of the guard in one attempt of a rollout.
@@ -34,16 +39,16 @@ pub(super) const CATCH_UP_DURATION: Duration = Duration::from_secs(30);
 pub(super) struct ErrorGuard {
     checked_at: Option<Instant>,
     pub(super) result: ComparisonResult,
-    /// Words for the worst single route, or for the real site.
+    /// Description of the worst single route, or of the failure on the real site.
     pub(super) worst_route_message: Option<String>,
-    /// Whether a control server was on its way at the last look.
+    /// Whether a control server was rolling back at the last check.
     awaits_control: bool,
     pub(super) record: Option<ErrorRecord>,
     hold: HoldTimers,
     status: HoldStatus,
-    /// Time at which the release was first seen to have users.
+    /// When the release was first seen to have traffic.
     traffic_since: Option<Instant>,
-    /// Time until which a leader that has taken the rollout over only counts.
+    /// A leader that has taken over the rollout only counts requests until this time.
     pub(super) catches_up_until: Option<Instant>,
 }
 
@@ -60,7 +65,8 @@ impl ErrorGuard {
 }
 
 impl RolloutEvaluation<'_> {
-    /// Returns the release with which the guard compares, if it judges this rollout.
+    /// Returns the release against which the guard compares; `None` if the guard is off for this
+    /// rollout.
     pub(in crate::coordinator) fn baseline_release(self) -> Option<ReleaseId> {
         let is_on = self.cluster.level() >= Level::FOURTH
             && !self.group.policy.error_guard_off
@@ -68,7 +74,8 @@ impl RolloutEvaluation<'_> {
         self.rollout.previous.filter(|_| is_on && !self.group.is_rolling_back())
     }
 
-    /// Compares the requests of both releases, once a second, and more often while the new one is suspect.
+    /// Compares the requests of both releases, once a second, and more often while the new one is
+    /// suspect.
     pub(super) fn compare_requests(self, progress: &mut RolloutProgress) {
         let Self { now, group, rollout, .. } = self;
         let (from, guard) = (second(progress.since), &mut progress.guard);
@@ -86,7 +93,7 @@ impl RolloutEvaluation<'_> {
         let has_control =
             core::mem::replace(&mut guard.awaits_control, self.control_permit().is_some())
                 && !guard.awaits_control;
-        // After a pause or an election, the comparison begins anew.
+        // After a pause or an election, the comparison starts over.
         if has_control || (guard.checked_at.is_none() && rollout.controls > 0) {
             (guard.hold, progress.arrived_at) = (HoldTimers::with_control(second(now)), None);
         }
@@ -122,7 +129,8 @@ impl RolloutEvaluation<'_> {
                 redirects_are_intended: self.redirects_are_intended(),
             };
             guard.result = comparison.run();
-            // A machine that dies fails its last requests, and gets no further ones that could clear its release.
+            // A machine that dies fails its last requests, and gets no further requests that could
+            // clear its release.
             let is_reachable = |node| self.service(node).is_some();
             if guard.result.certainty() == Certainty::Suspect
                 && !group.members.keys().copied().all(is_reachable)
@@ -145,7 +153,8 @@ impl RolloutEvaluation<'_> {
                 (case.unwrap_or_default(), message);
         }
         let (timeline, certainty) = (&history.timeline, guard.result.certainty());
-        // A new leader counts anew. Until it has seen more requests than the last one, the earlier numbers say more.
+        // A new leader counts from zero. The recorded numbers say more until it has seen more
+        // requests than the previous leader.
         if timeline.rollout == Some(rollout.id)
             && (history.has_routes() || !self.awaits_real_site())
             && timeline.total(rollout.error_guard_id()).total() > record.release.total()
@@ -168,14 +177,15 @@ impl RolloutEvaluation<'_> {
         };
     }
 
-    /// Returns the weight of the failed visits of the real site from the second `from` on, with words for them.
+    /// Assesses the failed visits of the real site from the second `from` on, and describes them.
     fn site_assessment(self, from: Second) -> Option<(StreakAssessment, String)> {
         let (case, fault) =
             self.reports.site_check(self.name)?.results.assess(from, self.has_no_old_server())?;
         Some((case, format!("{} has failed through the real site: {fault}", self.new_version())))
     }
 
-    /// Whether the log knows of users before this rollout, and this leader has counted none before the second `from`.
+    /// Whether the log shows traffic before this rollout, but this leader has counted none before
+    /// the second `from`.
     fn is_missing_baseline(self, from: Second) -> bool {
         let first = self
             .reports
@@ -185,14 +195,15 @@ impl RolloutEvaluation<'_> {
             && first.is_none_or(|it| it + 2 >= from)
     }
 
-    /// Whether a visit in this rollout has seen a reason for more redirects.
+    /// Whether a visit in this rollout has found a legitimate reason for more redirects.
     pub(super) fn redirects_are_intended(self) -> bool {
         let mut services = self.group.present().filter_map(|it| self.service(it));
         self.rollout.findings.redirects_are_meant
             || services.any(|service| service.visit.redirects_since == Some(self.rollout.id))
     }
 
-    /// Returns the verdict on a release that fails clearly more requests, or has been suspect for too long.
+    /// Returns the verdict on a release that fails clearly more requests, or has been suspect for
+    /// too long.
     pub(super) fn too_many_errors(self, progress: &RolloutProgress) -> Option<RolloutVerdict> {
         let (result, name) = (progress.guard.result, self.name);
         // As long as the rollout waits anyway, further requests may settle a suspicion.
@@ -200,14 +211,16 @@ impl RolloutEvaluation<'_> {
             && self.rollout.may_start()
             && self.soak_left(progress).is_none_or(|it| it.is_zero())
             && self.watch_left(progress).is_none();
-        // Without old servers beside it, the release cannot be told from an outage that has begun at the same time. Blue-green and one
-        // server with two slots have none for long enough, and their way back costs no request.
+        // Without concurrent traffic on old servers, a bad release cannot be told from an outage
+        // that began at the same time. Blue-green rollouts and a single server with two slots never
+        // have such traffic for long enough. They need no proof, because their rollback costs no
+        // request.
         let has_slots =
             |node| self.group.members.get(&node).is_some_and(|it| it.ports.side_by_side.is_some());
         let is_sole = self.group.counted().count() == 1 && self.group.counted().all(has_slots);
         let needs_no_proof =
             is_sole || self.rollout.has_switched() || !self.group.policy.watch.is_zero();
-        // One route can wait for its comparison.
+        // A single failing route can wait for the comparison with a control server.
         let single =
             if self.can_have_control() { StreakAssessment::default() } else { result.worst_route };
         let is_worse =
@@ -231,14 +244,14 @@ impl RolloutEvaluation<'_> {
         Some(HoldReason::Other.pause(reason))
     }
 
-    /// Returns for how much longer a rollout stays open whose servers have all arrived.
+    /// Returns how much longer a rollout stays open after all its servers are updated.
     pub fn watch_left(self, progress: &RolloutProgress) -> Option<Duration> {
         let arrived = progress.arrived_at.filter(|_| !self.rollout.promoted)?;
         let policy = &self.group.policy;
         let is_watched =
             self.cluster.is_in_watch_period(self.group) && !mutant::active(Mutant::WatchSkipped);
         let watch = is_watched.then(|| arrived.after(policy.watch));
-        // An instance that was proven beside the old one has had no users in that time.
+        // An instance that was proven beside the old one has had no traffic during that time.
         let expects_users =
             progress.guard.record.is_some_and(|it| it.before.total() >= ACTIVE_SITE_REQUESTS_MIN)
                 && self.group.members.values().any(|it| it.ports.side_by_side.is_some());

@@ -1,4 +1,7 @@
-//! Failure of a release: a server reported it, or the service died, crashes or hangs after it had arrived.
+//! Detects that a release has failed: a server has reported a failure, or the service dies, crashes
+//! or hangs after its update.
+//!
+//! A relapse is a server that had proved ready on the release, and fails its probe afterwards.
 
 use core::time::Duration;
 
@@ -12,13 +15,16 @@ use crate::cluster::rollout::HoldReason;
 use baton_base::id::{LogIndex, NodeId, ReleaseId};
 use baton_base::text;
 
-/// Time for which two servers must fail their probe on a release before it has failed. A shared failure shows sooner.
+/// How long two servers must fail their probe before the release counts as failed. A shared failure
+/// shows sooner.
 const RELAPSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same time for the only server with the release, which may have a problem of its own.
+/// Like `RELAPSE_TIMEOUT`, if only one server runs the release. It is longer because that server
+/// may have a problem of its own.
 const SOLE_SERVER_RELAPSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl RolloutEvaluation<'_> {
-    /// Returns the verdict on a release that has failed on a server: the rollout turns back, or pauses.
+    /// Returns the verdict on a release that has failed on a server: the rollout rolls back or
+    /// pauses.
     pub(super) fn failure_verdict(self, progress: &mut RolloutProgress) -> Option<RolloutVerdict> {
         let reported = self.rollout.failed.first_key_value();
         let (node, reason) = reported
@@ -30,7 +36,8 @@ impl RolloutEvaluation<'_> {
         Some(self.failed_on(node, &reason))
     }
 
-    /// Returns the verdict on a release that hangs or crashes again and again. A single death may have any cause in a long wait.
+    /// Returns the verdict on a release that hangs or crashes repeatedly. A single crash does not
+    /// count, because during a long wait it may have any cause.
     pub(super) fn persistent_failure_verdict(
         self,
         progress: &RolloutProgress,
@@ -42,14 +49,14 @@ impl RolloutEvaluation<'_> {
     fn failed_on(self, node: NodeId, reason: &str) -> RolloutVerdict {
         let name = self.node_name(node);
         let reason = text::shorten(reason, SERVICE_OUTPUT_BYTES_MAX);
-        // Files have no output, but their workers do.
+        // A release that consists only of files has no output, but its workers do.
         let is_worker = self.service(node).is_some_and(|it| it.worker_failure.is_some());
         let log = if is_worker { log_hint(self.name, false) } else { self.log_hint() };
         let reason = format!("{name} failed: {reason}\nOn {name}, see: {log}");
         self.roll_back_or_pause(reason)
     }
 
-    /// Turns a rollout back whose release has failed, or pauses it.
+    /// Returns the verdict for a failed release, according to the group's `on_failure` policy.
     pub(super) fn roll_back_or_pause(self, reason: String) -> RolloutVerdict {
         let rolls_back =
             self.group.policy.on_failure == OnFailure::Rollback && self.rollout.previous.is_some();
@@ -73,7 +80,8 @@ impl RolloutEvaluation<'_> {
             .pause(format!("{reason}\nTo try again: baton rollout resume -g {name}{back}"))
     }
 
-    /// Returns the servers that had proved ready on a new release and fail their probe now, each with the time since.
+    /// Returns the servers that had proved ready on a new release and are failing their probe, each
+    /// with the duration of the failure.
     fn relapses(self) -> Vec<(NodeId, Duration)> {
         let outage = self.reports.outage(self.name).filter(|_| self.is_new_release());
         let failing = outage.into_iter().flat_map(|it| &it.failing);
@@ -85,17 +93,19 @@ impl RolloutEvaluation<'_> {
         self.rollout.previous.is_some() && !self.group.is_rolling_back()
     }
 
-    /// Whether the rollout must not end now, because a verdict by [`Self::find_relapse`] is near.
+    /// Whether the rollout must not end yet, because [`Self::find_relapse`] may soon fail the
+    /// release.
     pub(super) fn is_relapsing(self) -> bool {
         let relapses = self.relapses();
         relapses.len() > 1 && relapses.iter().any(|(_, time)| *time < RELAPSE_TIMEOUT)
     }
 
-    /// Finds a member on which the release has stopped answering, if a second one shows that the server is not the cause.
+    /// Finds a member on which the release has stopped responding, if a second member shows that
+    /// the server is not the cause.
     fn find_relapse(self, progress: &RolloutProgress) -> Option<(NodeId, String)> {
         let (relapses, release) = (self.relapses(), self.rollout.release);
         let (node, _) = *relapses.iter().max_by_key(|(_, time)| *time)?;
-        // After a person has resumed the rollout, the servers get their time again.
+        // After an admin has resumed the rollout, the timeout starts over.
         let lasting = |least| {
             relapses
                 .iter()
@@ -115,12 +125,13 @@ impl RolloutEvaluation<'_> {
         })
     }
 
-    /// Finds the last crash of a release that crashes again and again, on more than one server if it has reached more.
+    /// Finds the last crash of a release that is in a crash loop. If several servers run the
+    /// release, more than one of them must crash.
     fn find_crash_loop(self) -> Option<(NodeId, String)> {
         let (group, release) = (self.group, self.rollout.release);
         let latest = group.health.crashes.back().filter(|_| self.is_new_release())?.at;
         let found = group.crash_loop(release, self.rollout.attempt_began(), latest)?;
-        // A release is not to blame for what the previous one does, too.
+        // The release is not to blame if the previous release crashes too.
         let is_usual =
             group.crash_loop(self.rollout.previous?, LogIndex::default(), latest).is_some();
         let is_one_server = found.servers.len() == 1
@@ -151,8 +162,9 @@ impl RolloutEvaluation<'_> {
         })
     }
 
-    /// Finds a member on which the release died by itself after it had arrived, or, in a group's first rollout, one
-    /// that does not count yet. It is as good as dead there if it listens where no balancer can reach it.
+    /// Finds an updated member on which the release has died by itself. In a group's first rollout,
+    /// new members are included. An instance also counts as dead if it listens where no balancer
+    /// can reach it.
     fn find_dead_member(self, progress: &mut RolloutProgress) -> Option<(NodeId, String)> {
         if progress.awaits_first_reports(self.now) {
             return None; // reports may be older than this attempt

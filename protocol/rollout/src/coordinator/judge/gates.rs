@@ -1,4 +1,6 @@
-//! Judgment of a stage by its gates. Only a result passes a gate. Missing data pauses the rollout.
+//! Judges a stage by its gates, the checks that must pass before the next stage.
+//!
+//! Only an actual result passes a gate. Missing data pauses the rollout.
 
 use core::time::Duration;
 
@@ -12,20 +14,22 @@ use baton_base::limits::GATE_TIMEOUT_MAX;
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 
-/// Time from the end of the soak in which each gate must have a result. Until then, failed queries are repeated.
+/// Time from the end of the soak in which each gate must have a result. Until then, failed queries
+/// are repeated.
 const GATE_RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Answer of the servers about one gate.
+/// Combined result of all servers for one gate.
 enum GateStatus {
     Passed,
-    /// A server still measures it for the first time since the soak.
+    /// A server is still taking its first measurement since the soak.
     Pending,
     /// There is no result, for this reason.
     Missing(String),
 }
 
 impl<'a> RolloutEvaluation<'a> {
-    /// Returns the verdict on a stage in which a gate has failed. It does not wait for the end of the soak.
+    /// Returns the verdict on a stage in which a gate has failed. It does not wait for the end of
+    /// the soak.
     pub(super) fn failed_gate(self) -> Option<RolloutVerdict> {
         let failed = self.group.active_gates().iter().find_map(|gate| {
             self.readings(gate).find_map(|(server, reading)| match &reading.last {
@@ -45,7 +49,8 @@ impl<'a> RolloutEvaluation<'a> {
         })
     }
 
-    /// Returns the verdict on a stage whose soak is over, once its gates allow one. If they pass, it is `passed`.
+    /// Returns the verdict on a stage whose soak is over, once its gates allow one. If they pass,
+    /// it is `passed`.
     pub(super) fn judge_gates(
         self,
         progress: &mut RolloutProgress,
@@ -89,7 +94,8 @@ impl<'a> RolloutEvaluation<'a> {
         HoldReason::Other.pause(reason)
     }
 
-    /// Returns the answer about a gate, by results of measurements that began after the round `since`.
+    /// Returns the status of a gate. Only measurements that began in the round `since` or later
+    /// count.
     fn gate_status(self, gate: &GateName, since: Round) -> GateStatus {
         if mutant::active(Mutant::GateWithoutResult) {
             return GateStatus::Passed;
@@ -124,7 +130,7 @@ impl<'a> RolloutEvaluation<'a> {
         readings.filter(move |(_, reading)| Some(reading.stage) == stage)
     }
 
-    /// Names the commands for a person who must decide about the next stage.
+    /// Lists the commands for an admin who must decide about the next stage.
     fn next_commands(self) -> String {
         let action = if self.rollout.is_preparing() {
             "switch all servers to green"

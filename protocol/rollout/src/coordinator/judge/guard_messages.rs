@@ -1,4 +1,4 @@
-//! Findings of the error guard, for people.
+//! Describes the results of the error guard for admins.
 
 use super::error_guard::CATCH_UP_DURATION;
 use super::{RolloutEvaluation, RolloutProgress};
@@ -66,7 +66,8 @@ impl RolloutEvaluation<'_> {
         Some(format!("{new} has failed {counts}{symptom}{paths}"))
     }
 
-    /// Returns the routes of which the requests so far say nothing.
+    /// Returns the routes that the release has not served yet, and about which the guard therefore
+    /// knows nothing.
     pub(super) fn coverage(self, progress: &RolloutProgress) -> Option<RouteCoverage> {
         let history = self.reports.requests(self.name).filter(|_| {
             self.cluster.level() >= Level::SIXTH && self.baseline_release().is_some()

@@ -1,14 +1,24 @@
-//! Judgment of one group's rollout: a verdict, and the permits that follow from it.
+//! Judges one group's rollout: turns the cluster state and the health reports into a verdict, and
+//! into the permits to grant.
 //!
-//! * `rolling`, `canary`, `blue_green`: the strategies, each a function from the rollout and its evidence to a decision
-//! * `progress`: state that is kept from one judgment to the next; `starts`: how long servers take to get ready;
-//!   `pace`: how long the rest will take
-//! * `budget`: whether the caps let one more member go; `blocker`: why a rollout does not move
-//! * `tasks`: which server runs the next task of the release; `assets`: whether all servers have its static files
-//! * `error_guard`: whether the release fails its users; `guard_messages`: what it says; `control`: an old server to compare with;
-//!   `shared_failure`, `visit`: whether something else does; `rollback`: the rollback
-//! * `failure`: whether the release has failed, so that the rollout turns back or pauses; `gates`: whether it may go on to the
-//!   next stage
+//! A server is "behind" until it has proved ready on the target release, and has "arrived"
+//! afterwards. A stage "soaks" while its updated servers serve for a set time before the next
+//! stage.
+//!
+//! - `rolling`, `canary`, `blue_green`: the strategies
+//! - `rollback`: rollbacks
+//! - `progress`: state that is kept between judgments
+//! - `starts`, `pace`: how long servers take to get ready, and how long the rest will take
+//! - `budget`: whether the caps let one more member go out of service
+//! - `blocker`: why a rollout does not move
+//! - `tasks`: which server runs the next task of the release
+//! - `assets`: whether all servers have the release's static files
+//! - `error_guard`, `guard_messages`: whether the release fails requests, and the messages about
+//!   that
+//! - `control`: rolls one server back for comparison
+//! - `shared_failure`, `visit`: failures that the release has not caused
+//! - `failure`: whether the release has failed, so that the rollout rolls back or pauses
+//! - `gates`: whether the rollout may advance to the next stage
 
 mod assets;
 mod blocker;
@@ -64,13 +74,9 @@ const SERVICE_OUTPUT_BYTES_MAX: usize = REASON_BYTES_MAX - 500;
 /// Inputs of one judgment.
 #[derive(Clone, Copy, Debug)]
 pub struct RolloutEvaluation<'a> {
-    /// Current time.
     pub now: Instant,
-    /// Replicated state.
     pub cluster: &'a ClusterState,
-    /// Reports of the members.
     pub reports: &'a HealthReports,
-    /// Name of the group.
     pub name: &'a GroupName,
     /// Group whose rollout is judged.
     pub group: &'a Group,
@@ -111,7 +117,8 @@ impl<'a> RolloutEvaluation<'a> {
         })
     }
 
-    /// Judges a release whose next stage awaits an approval. That can take a night, in which the release has users.
+    /// Judges a release whose next stage awaits approval. That can take all night, and the release
+    /// has traffic in the meantime.
     fn judge_during_approval(self, progress: &mut RolloutProgress) -> Option<Decision> {
         let is_shared = self.reports.outage(self.name).is_some_and(|it| it.is_recent(self.now));
         if !self.rollout.awaits_approval() || is_shared || self.cluster.level() < Level::FOURTH {
@@ -127,7 +134,8 @@ impl<'a> RolloutEvaluation<'a> {
         })
     }
 
-    /// Returns the decision against a release, unless its failure may be about to turn out as shared.
+    /// Returns the decision with this verdict against the release. Returns `None` for a short while
+    /// if the failure may still turn out to be shared.
     fn decide_against_release(
         self,
         progress: &mut RolloutProgress,
@@ -137,7 +145,7 @@ impl<'a> RolloutEvaluation<'a> {
             .then(|| self.decision_with(verdict))
     }
 
-    /// Returns the findings that go into the log with a decision.
+    /// Returns the observations that are stored in the log with a decision.
     fn diagnostics(
         self,
         progress: &RolloutProgress,
@@ -154,7 +162,8 @@ impl<'a> RolloutEvaluation<'a> {
                 .collect_set()
         });
         RolloutObservations {
-            // A comparison is no verdict yet.
+            // `RolloutVerdict::Compare` only starts a comparison, so there is no result to record
+            // yet.
             errors: progress
                 .guard
                 .record
@@ -187,18 +196,21 @@ impl<'a> RolloutEvaluation<'a> {
         self.group.absent().filter(move |node| running(node) != Some(release))
     }
 
-    /// Whether the rollout has the files that are in service already. It can then end before any server has heard of it.
+    /// Whether the rollout deploys the files that are already in service. It can then end before
+    /// any server has heard of it.
     fn redeploys_current_files(self) -> bool {
         self.group.switches_files && self.group.stable == Some(self.rollout.release)
     }
 
-    /// Whether all servers that report go to `release` by a switch of files, and there is one.
+    /// Whether at least one server reports, and all that report can change to `release` just by
+    /// switching files.
     fn all_switch_to(self, release: ReleaseId) -> bool {
         let mut services = self.group.counted().filter_map(|node| self.service(node)).peekable();
         services.peek().is_some() && services.all(|it| it.files.switches_to == Some(release))
     }
 
-    /// Whether the reports cannot tell if the release is one of files: a new leader has none yet, or a server has arrived since its last.
+    /// Whether the reports cannot tell yet if the release only switches files. Either a new leader
+    /// has no reports, or a server was updated after its last report.
     fn is_missing_final_reports(self) -> bool {
         let release = Some(self.rollout.release);
         let mut services = self.group.counted().filter_map(|node| self.service(node)).peekable();
@@ -207,20 +219,20 @@ impl<'a> RolloutEvaluation<'a> {
                 .any(|service| service.release != release && service.files.switches_to != release)
     }
 
-    /// Names the place that tells why the release fails.
+    /// Tells the admin where to find the output that explains a failure of the release.
     fn log_hint(self) -> String {
         let mut services = self.group.present().filter_map(|node| self.service(node));
         log_hint(self.name, services.any(|it| it.files.has_no_process))
     }
 
-    /// Returns the rest of the present soak, if the rollout soaks.
+    /// Returns the remaining soak time; `None` if the rollout is not soaking.
     pub fn soak_left(self, progress: &RolloutProgress) -> Option<Duration> {
         let since = progress.soaks_since(self.rollout.stage)?;
         let left = self.group.policy.soak.checked_sub(self.now.since(since));
         left.filter(|_| self.rollout.phase == RolloutPhase::Forward)
     }
 
-    /// Estimates the time until the end of the rollout, without that of gates, tasks and people.
+    /// Estimates the time until the rollout ends, not counting gates, tasks and approvals.
     pub fn time_left(self, progress: &RolloutProgress) -> Option<Duration> {
         // A server that is down or slow makes any estimate wrong.
         let is_stalled = self.permits().next().is_none() && self.soak_left(progress).is_none();
@@ -270,7 +282,7 @@ impl<'a> RolloutEvaluation<'a> {
         if !found.is_empty() && !self.awaits_task(TaskTime::Before) {
             return Some(Decision { found_on_target: found, ..self.empty_decision() });
         }
-        // A rollout stays blue-green or not, whatever becomes of the policy.
+        // A rollout keeps being blue-green, or not, even if the policy changes meanwhile.
         match self.group.policy.strategy {
             _ if self.rollout.switch.is_some() => self.blue_green(progress, &behind),
             RolloutStrategy::Rolling | RolloutStrategy::BlueGreen => {
@@ -280,9 +292,11 @@ impl<'a> RolloutEvaluation<'a> {
         }
     }
 
-    /// Returns the progress of `node` with the release. Nothing starts there before its permit has begun.
+    /// Returns how far `node` is with starting the release. Nothing starts there before its permit
+    /// has begun.
     ///
-    /// A server that a person has removed says nothing more about the release. Only its permit still counts.
+    /// A server that an admin has removed says nothing more about the release. Only its permit
+    /// still counts.
     fn start_state(self, node: NodeId) -> StartState {
         if self.cluster.removed().contains_key(&node) || self.group.is_absent(node) {
             return StartState::Left;
@@ -297,7 +311,8 @@ impl<'a> RolloutEvaluation<'a> {
         let service = self.service(node);
         match service.filter(|_| permit.has_begun()).and_then(|it| it.condition_on(release)) {
             None => StartState::Unknown,
-            // The release is not to blame if the balancer does not send, for example because a person has taken it out.
+            // The release is not to blame if the balancer does not send, for example because an
+            // admin has disabled the server.
             Some(
                 ServiceCondition::Available
                 | ServiceCondition::Settling
@@ -327,7 +342,8 @@ impl<'a> RolloutEvaluation<'a> {
         })
     }
 
-    /// Whether new members are still working on their first proof. One that has never reported is not waited for.
+    /// Whether new members have yet to prove ready for the first time. A member that has never
+    /// reported is not waited for.
     fn awaits_new_members(self, progress: &mut RolloutProgress) -> bool {
         let early = progress.awaits_first_reports(self.now);
         let mut gone = self.gone_members();
@@ -343,7 +359,8 @@ impl<'a> RolloutEvaluation<'a> {
             .any(|node| early || self.reports.last_report(node).is_some())
     }
 
-    /// Advances the stage once all that has arrived has served for the soak time without a break, and the gates have passed.
+    /// Advances the stage once all updated servers have served for the soak time without a break,
+    /// and the gates have passed.
     fn soak(self, progress: &mut RolloutProgress, behind: &BTreeSet<NodeId>) -> Option<Decision> {
         if let Some(verdict) = self.failed_gate() {
             return Some(self.decision_with(verdict));
@@ -361,7 +378,8 @@ impl<'a> RolloutEvaluation<'a> {
         self.after_soak(progress, RolloutVerdict::Advance)
     }
 
-    /// Returns the verdict `next` once the soak is over and the gates have passed, or a person has ordered it.
+    /// Returns the verdict `next` once the soak is over and the gates have passed, or an admin has
+    /// promoted the rollout.
     fn after_soak(self, progress: &mut RolloutProgress, next: RolloutVerdict) -> Option<Decision> {
         if self.is_blocked() {
             return Some(self.decision_with(RolloutVerdict::Unblock));
@@ -374,8 +392,9 @@ impl<'a> RolloutEvaluation<'a> {
         verdict.map(|verdict| self.decision_with(verdict))
     }
 
-    /// Watches a rollout whose servers have all arrived, runs its last tasks, and then completes it. The tasks come after the
-    /// watch, as they may remove what the previous release needs.
+    /// Completes a rollout whose servers are all updated: first the watch period, then the last
+    /// tasks. The tasks come after the watch, because they may remove what the previous release
+    /// needs.
     fn finish(self, progress: &mut RolloutProgress) -> Option<Decision> {
         if self.connection_blocker().is_some() {
             return self.decide_or_block(progress, &BTreeSet::new(), self.empty_decision());
@@ -399,8 +418,8 @@ impl<'a> RolloutEvaluation<'a> {
         matches!(self.rollout.phase, RolloutPhase::Blocked { .. })
     }
 
-    /// Returns members that run the target although the log does not know it yet, such as one that an operator brought
-    /// back.
+    /// Returns members that run the target although the log does not know it yet, such as one that
+    /// an admin has brought back.
     fn already_on_target(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> BTreeSet<NodeId> {
         if self.rollout.restarts_all() {
             return BTreeSet::new(); // they ran it before, too
@@ -415,8 +434,8 @@ impl<'a> RolloutEvaluation<'a> {
         behind.iter().filter(serves).copied().collect_set()
     }
 
-    /// Grants permits to as many of `behind` as the caps and `count_max` allow. Those that serve nobody or are unavailable
-    /// go first, as repairing them takes nothing away.
+    /// Grants permits to at most `count_max` members of `behind`, as far as the caps allow. Members
+    /// that serve nobody or are unavailable come first, because repairing them costs no capacity.
     fn grant_permits(
         self,
         behind: &BTreeSet<NodeId>,
@@ -452,8 +471,10 @@ impl<'a> RolloutEvaluation<'a> {
         decision
     }
 
-    /// Returns a server whose upgrade of baton must end first. The way back to an earlier release waits for none, because users
-    /// may suffer meanwhile, and an interrupted upgrade lasts until a person ends it. The upgrade still counts under the cap.
+    /// Returns a server whose upgrade of baton must finish first.
+    ///
+    /// A rollback waits for no upgrade, because users may be getting errors, and an interrupted
+    /// upgrade lasts until an admin ends it. The upgrade still counts against the cap.
     fn awaited_upgrade(self) -> Option<NodeId> {
         let is_rollback = self.group.direction_to(self.rollout.release) == RolloutDirection::Back;
         self.cluster
@@ -466,8 +487,10 @@ impl<'a> RolloutEvaluation<'a> {
         self.cluster.permits_in(self.name).map(|permit| permit.node).collect_set()
     }
 
-    /// Returns members of `behind` that could go now, the most urgent first. A server that a balancer could not follow is
-    /// left out, as its permit could never close, and so is one whose service a person has stopped.
+    /// Returns the members of `behind` that could get a permit, the most urgent first.
+    ///
+    /// A server that a balancer could not follow is left out, because its permit could never close.
+    /// So is a server whose service an admin has stopped.
     fn candidates(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Vec<(NodeId, PermitKind)> {
         let holders = self.holders();
         let ready = behind.iter().copied().filter(|node| !holders.contains(node)).filter(|node| {
@@ -505,7 +528,8 @@ impl<'a> RolloutEvaluation<'a> {
                 unhealthy.push((node, kind));
             }
         }
-        // Canaries of an aborted rollout are replaced first. Otherwise no server might be left on the stable release.
+        // Canaries of an aborted rollout are replaced first. Otherwise no server might be left on
+        // the stable release.
         if let Some(stage) = self.group.canary_stage() {
             let running = |node: &NodeId| self.group.members.get(node).and_then(|it| it.running);
             healthy.sort_by_key(|(node, _)| running(node) == Some(stage.stable));
@@ -513,7 +537,8 @@ impl<'a> RolloutEvaluation<'a> {
         [idle, kept_in_balancer, unhealthy, healthy].concat()
     }
 
-    /// Blocks a rollout in which nothing moves, and unblocks it when that is over.
+    /// Returns `grants` if it grants anything. Otherwise blocks a rollout that makes no progress,
+    /// and unblocks it when it moves again.
     fn decide_or_block(
         self,
         progress: &mut RolloutProgress,
@@ -562,8 +587,11 @@ impl<'a> RolloutEvaluation<'a> {
         }
     }
 
-    /// Returns how much of the target `behind` and the new members have, in thousandths of one server's copy. A server that is there twice
-    /// is left out: its two copies answer in turns, which would look like progress forever.
+    /// Returns how much of the target the servers in `behind` and the new members have fetched, in
+    /// thousandths of one copy.
+    ///
+    /// A duplicated server is left out. Its two copies report alternately, which would look like
+    /// endless progress.
     fn fetch_progress(self, behind: &BTreeSet<NodeId>) -> u64 {
         let Some(target) = self.rollout.target() else { return 0 };
         let awaited = behind.iter().copied().chain(self.new_members()).collect_set();
@@ -597,7 +625,6 @@ impl<'a> RolloutEvaluation<'a> {
         Decision { verdict: Some(verdict), ..self.empty_decision() }
     }
 
-    /// Returns an empty decision.
     fn empty_decision(self) -> Decision {
         Decision {
             rollout: self.rollout.id,
@@ -613,8 +640,11 @@ impl<'a> RolloutEvaluation<'a> {
     }
 }
 
-/// Whether the evidence still allows a granted permit to begin. For a repair, the service must still serve nobody, or only switch files.
-/// Otherwise all that is unavailable by now must be within the cap, and for maintenance also within that of the voters.
+/// Whether the current reports still allow a granted permit to begin.
+///
+/// For a repair, the service must still be repairable, or only switch files. For any other permit,
+/// all servers that are unavailable by now must fit the cap. Maintenance must also fit the limit
+/// for absent voters.
 pub fn reports_allow_begin(
     now: Instant,
     cluster: &ClusterState,
@@ -628,8 +658,8 @@ pub fn reports_allow_begin(
     if permit.task().is_some() {
         return true; // the service goes on
     }
-    // If the cap has fallen below the open permits, these begin one after the other, the oldest first. Otherwise all of
-    // them would wait for each other forever.
+    // If the cap has fallen below the number of open permits, they begin one at a time, the oldest
+    // first. Otherwise they would all wait for each other forever.
     let later = |it: &&Permit| !it.has_begun() && it.id > permit.id;
     let holders = |permits: &mut dyn Iterator<Item = &Permit>| -> BTreeSet<_> {
         permits.filter(later).map(|it| it.node).collect_set()

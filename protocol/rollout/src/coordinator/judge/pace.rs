@@ -1,4 +1,5 @@
-//! Pace of a rollout, from which people get an estimate of the time left. No decision depends on it.
+//! Measures the pace of a rollout, to show an estimate of the remaining time. No decision depends
+//! on it.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +11,7 @@ use baton_base::time::Instant;
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     open_since: BTreeMap<PermitId, Instant>,
-    /// Typical time of the latest permits.
+    /// Moving average of how long a permit stays open.
     permit_duration: Option<Duration>,
 }
 
@@ -30,11 +31,12 @@ impl Pace {
         }
     }
 
-    /// Returns the time until `servers` are through, `limit` at once; `None` before the first server is.
+    /// Estimates how long it takes to update `servers`, `limit` at a time; `None` until the first
+    /// server is done.
     pub(super) fn estimate(&self, now: Instant, servers: usize, limit: u32) -> Option<Duration> {
         let (step, limit) = (self.permit_duration?, limit.max(1));
         let rounds = u32::try_from(servers).ok()?.div_ceil(limit);
-        // Nobody knows how much longer a server needs that has taken twice the usual time.
+        // A server that has taken twice the usual time makes any estimate meaningless.
         if self.open_since.values().any(|since| now.since(*since) > step * 2) {
             return None;
         }

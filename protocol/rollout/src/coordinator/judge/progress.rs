@@ -11,20 +11,23 @@ use crate::cluster::rollout::Rollout;
 use baton_base::id::{PermitId, RolloutId, Round};
 use baton_base::time::{Instant, earliest};
 
-/// Longest wait at the end of a rollout for reports that tell of its last step. The leader asks once a second.
+/// How long the end of a rollout waits for reports that reflect its last step. The leader polls
+/// once a second.
 const FINAL_REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long nothing may move before the rollout reports what blocks it.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The same while a server links, syncs or checks the files of the release. On a busy server, 100,000 of them take a minute.
+/// Like `PROGRESS_TIMEOUT`, while a server links, syncs or checks the files of the release. On a
+/// busy server, 100,000 files take a minute.
 const DISK_WORK_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Pause before a blocked rollout reports another reason, as the text may change with each judgment.
+/// Minimum interval between two reasons of a blocked rollout, because the text may change with each
+/// judgment.
 const BLOCKER_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long to wait for the members' first answers. Before that, silence does not mean absence, and reports may be from
-/// an earlier attempt.
+/// How long to wait for the members' first reports. Until then, a missing report does not mean that
+/// a server is absent, and reports may be from an earlier attempt.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Values that change with any progress of a rollout.
@@ -41,7 +44,7 @@ pub(super) struct ProgressSnapshot {
     pub(super) fetched: u64,
 }
 
-/// Progress of a rollout. A new leader has none, and soaks again.
+/// In-memory progress of a rollout. A new leader starts without it, and repeats the soak.
 #[derive(Debug, Default)]
 pub struct RolloutProgress {
     /// Rollout, and how often it was resumed.
@@ -62,7 +65,7 @@ pub struct RolloutProgress {
     pub(super) arrived_at: Option<Instant>,
     /// Time since which a verdict against the release waits, because the failure may be shared.
     verdict_deferred_since: Option<Instant>,
-    /// Time since which only reports are missing for the end.
+    /// Time since which the rollout could end, except that reports are missing.
     awaits_reports_since: Option<Instant>,
     next_wake_at: Option<Instant>,
 }
@@ -85,7 +88,7 @@ impl RolloutProgress {
         self.next_wake_at = earliest(self.next_wake_at, Some(at));
     }
 
-    /// Whether the members may not have answered yet in this attempt.
+    /// Whether the members may not have reported yet in this attempt.
     pub(super) fn awaits_first_reports(&mut self, now: Instant) -> bool {
         let until = self.since.after(FIRST_REPORT_TIMEOUT);
         if now < until {
@@ -126,8 +129,9 @@ impl RolloutProgress {
         self.soaking = None;
     }
 
-    /// Returns the first round whose results count for the gates of this stage, and the time since the end of the soak. The
-    /// first call after that names the `next` round. `timeout` is when to look again.
+    /// Returns the first round whose results count for this stage's gates, and the time since the
+    /// end of the soak. The first call after the soak stores `next` as that round. A wake-up is
+    /// scheduled for `timeout` after the soak.
     pub(super) fn gates_since(
         &mut self,
         now: Instant,
@@ -157,7 +161,7 @@ impl RolloutProgress {
     /// Whether nothing has moved for long.
     pub(super) fn is_stuck(&mut self, now: Instant) -> bool {
         let since = self.last_progress.map_or(now, |(_, since)| since);
-        // The step that follows the work of a disk gets the usual time, too.
+        // The step after the disk work gets the usual timeout too.
         let stuck_at = since
             .max(self.disk_worked_at)
             .after(PROGRESS_TIMEOUT)
@@ -171,7 +175,7 @@ impl RolloutProgress {
         self.disk_worked_at = now;
     }
 
-    /// Whether a reason may be reported now. `blocked`: the rollout reports one already.
+    /// Whether a blocker may be reported now. `blocked` means that the rollout already reports one.
     pub(super) fn may_report_blocker(&mut self, now: Instant, blocked: bool) -> bool {
         let not_before = self
             .blocker_reported_at

@@ -1,4 +1,5 @@
-//! Way back: the servers return to the previous release, and those that are gone are left behind.
+//! Judges a rollback: the servers return to the previous release, and servers that are gone are
+//! left behind.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -14,11 +15,13 @@ use baton_base::id::{NodeId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::text;
 
-/// Silence after which a rollback ends without a server. A restart of its daemon takes less.
+/// How long a server must be unreachable before a rollback ends without it. A restart of its daemon
+/// takes less.
 const LEAVE_BEHIND_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl RolloutEvaluation<'_> {
-    /// Continues a rollback that has paused at a server, once that server has proved ready after all, as after a power failure.
+    /// Resumes a rollback that was paused by a failed server, once that server has proved ready
+    /// after all, for example after a power failure.
     pub(super) fn resume_after_recovery(self) -> Option<Decision> {
         let is_stuck = self.rollout.hold_reason() == Some(HoldReason::IncompleteRollback);
         let fails = |node| {
@@ -79,7 +82,8 @@ impl RolloutEvaluation<'_> {
             .collect_set()
     }
 
-    /// Returns the members without which the way back may end: they are silent, and no balancer is seen to send to them.
+    /// Returns the members that a rollback may leave behind: they are unreachable, and no balancer
+    /// is seen to send to them.
     pub(super) fn gone_members(self) -> BTreeSet<NodeId> {
         let Self { now, cluster, reports: evidence, name, group, .. } = self;
         if !cluster.uses_rollback_rule(group)
@@ -106,7 +110,7 @@ impl RolloutEvaluation<'_> {
             .collect_set()
     }
 
-    /// Names the last serving server, if only its downtime would complete the way back.
+    /// Describes the last serving server, if the rollback can only finish by taking it down.
     pub(super) fn last_server_blocker(self, behind: &BTreeSet<NodeId>) -> Option<String> {
         let (rollback, name) = (self.cluster.rollback_rule(self.group)?, self.name);
         let out = self.reports.unavailable(self.now, self.cluster, name, self.group);
@@ -119,7 +123,8 @@ impl RolloutEvaluation<'_> {
         ))
     }
 
-    /// Names the command that lets the other servers go back beside the open permits.
+    /// Suggests the command that raises the cap, so that the other servers can roll back despite
+    /// the open permits.
     pub(super) fn wider_cap_advice(self) -> Option<String> {
         self.cluster.rollback_rule(self.group)?;
         let holders = self.cluster.disrupted(self.name, self.group);

@@ -1,4 +1,5 @@
-//! Rolling strategy: the servers of a stage restart on the release, as many at once as the cap allows.
+//! Rolling strategy: the servers of a stage restart on the release, as many at once as the cap
+//! allows.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +32,7 @@ impl RolloutEvaluation<'_> {
             }
         }
         progress.stop_soaking(); // the stage has further servers
-        // A removed holder is not among the members that are to arrive.
+        // A holder that was removed is not among the members that must be updated.
         let in_progress = self.permits().filter(|permit| self.group.counts(permit.node)).count();
         let count_max =
             quota.saturating_sub(arrived + in_progress).min(self.starts_allowed(progress));
@@ -39,8 +40,10 @@ impl RolloutEvaluation<'_> {
         self.decide_or_block(progress, behind, decision)
     }
 
-    /// Returns how many servers may start the release now, by its results on earlier ones. The first server goes alone,
-    /// and none follows while another one is overdue, or lacks the static files of the release.
+    /// Returns how many servers may start the release now, given its results on earlier servers.
+    ///
+    /// The first server goes alone. No server follows while another one is overdue or is missing
+    /// the release's static files.
     pub(super) fn starts_allowed(self, progress: &RolloutProgress) -> usize {
         let is_one_overdue = progress.starts.overdue(self.now).next().is_some();
         if is_one_overdue

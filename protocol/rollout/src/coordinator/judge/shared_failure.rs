@@ -1,4 +1,7 @@
-//! Rollouts in a shared failure: the release is not blamed, and a correction may repair the servers.
+//! Rollouts during a shared failure, in which most servers fail their probe at once, as when a
+//! database is down.
+//!
+//! The release is not blamed for such a failure, and a rollout of a fix may repair the servers.
 
 use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
 use crate::agent::controller::probe_failure::SHARED_FAILURE_TIMEOUT;
@@ -9,7 +12,8 @@ use baton_base::id::{NodeId, ReleaseId};
 use baton_base::text;
 
 impl RolloutEvaluation<'_> {
-    /// Whether the rollout has stopped for a shared failure, or must stop now because its release does not end that.
+    /// Whether the rollout is blocked by a shared failure, or must be blocked now because its
+    /// release does not fix the failure.
     pub(super) fn is_interrupted(self) -> bool {
         let outage = self.reports.outage(self.name).filter(|it| it.is_recent(self.now));
         let fails_too = outage.zip(self.rollout.target()).is_some_and(|(outage, target)| {
@@ -20,7 +24,7 @@ impl RolloutEvaluation<'_> {
         fails_too || self.is_blocked_by_shared_failure()
     }
 
-    /// Blocks an interrupted rollout, and lets it go on after the failure.
+    /// Blocks an interrupted rollout, and resumes it after the failure.
     pub(super) fn wait_out_shared_failure(
         self,
         progress: &mut RolloutProgress,
@@ -52,7 +56,8 @@ impl RolloutEvaluation<'_> {
         self.permits().find_map(|permit| Some((permit.node, permit.failure()?)))
     }
 
-    /// Whether a server without the release has only just begun to fail, so that the failure may turn out to be shared.
+    /// Whether a server without the release has only just begun to fail, so that the failure may
+    /// turn out to be shared.
     pub(super) fn is_failure_spreading(self) -> bool {
         let failing = self.reports.outage(self.name).into_iter().flat_map(|it| &it.failing);
         let mut new = failing.filter(|(_, since)| self.now.since(**since) < SHARED_FAILURE_TIMEOUT);
@@ -61,7 +66,8 @@ impl RolloutEvaluation<'_> {
         })
     }
 
-    /// Returns how many further servers may go in a shared failure: the first one alone, and never the last one in the balancer.
+    /// Returns how many more servers may get a permit during a shared failure. The first one goes
+    /// alone, and the last one in the balancer never goes.
     pub(super) fn repairs_max(self, target: ReleaseId) -> usize {
         let Some(outage) = self.reports.outage(self.name).filter(|it| it.is_shared) else {
             return usize::MAX;

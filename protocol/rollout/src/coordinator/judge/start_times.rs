@@ -1,4 +1,5 @@
-//! Time that servers need to get ready on a release after it was started.
+//! Tracks how long servers take to become ready on a release, to detect a server that is overdue
+//! and may be about to fail.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -18,7 +19,6 @@ pub(super) struct StartTimes {
 pub(super) enum StartState {
     /// The release was started but is not ready.
     Starting,
-    /// The release is ready.
     Ready,
     /// The server has not started the release, or does not report at the moment.
     Unknown,
@@ -27,7 +27,6 @@ pub(super) enum StartState {
 }
 
 impl StartTimes {
-    /// Updates the state of all servers.
     pub(super) fn update(
         &mut self,
         now: Instant,
@@ -48,8 +47,10 @@ impl StartTimes {
         });
     }
 
-    /// Returns servers that take longer to get ready than all before them, and may be about to fail; also those that
-    /// fell silent after the start. A new leader has seen no server get ready, so every starting one counts as late.
+    /// Returns the servers that take longer to become ready than all servers before them, and may
+    /// be about to fail. This includes servers that became unreachable after the start.
+    ///
+    /// A new leader has seen no server become ready, so every starting server counts as overdue.
     pub(super) fn overdue(&self, now: Instant) -> impl Iterator<Item = NodeId> {
         let late = move |since: &Instant| now.since(*since) >= self.slowest;
         self.starting.iter().filter(move |(_, since)| late(since)).map(|(node, _)| *node)

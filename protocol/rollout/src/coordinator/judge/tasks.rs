@@ -1,4 +1,5 @@
-//! Choice of the server that runs the next task of a release.
+//! Chooses the server that runs the next task of a release. A task is a command that runs before or
+//! after the rollout, such as a migration.
 
 use super::RolloutEvaluation;
 use crate::cluster::cap::{CapRule, has_room};
@@ -8,7 +9,8 @@ use baton_base::mutant::{self, Mutant};
 use baton_spec::task::TaskTime;
 
 impl RolloutEvaluation<'_> {
-    /// Whether the rollout waits for one of its tasks, or for one that an earlier rollout has left running.
+    /// Whether the rollout waits for one of its tasks, or for one that an earlier rollout has left
+    /// running.
     pub(super) fn awaits_task(self, when: TaskTime) -> bool {
         let is_left = self.rollout.next_task(when).is_some();
         (is_left && !mutant::active(Mutant::TaskSkipped))
@@ -29,7 +31,7 @@ impl RolloutEvaluation<'_> {
         Decision { task, ..self.empty_decision() }
     }
 
-    /// Names a silent server for which a task waits that runs on each server.
+    /// Describes an unreachable server that blocks a task which must run on every server.
     pub(super) fn task_blocker(self) -> Option<String> {
         let task = self
             .rollout
@@ -60,7 +62,8 @@ impl RolloutEvaluation<'_> {
             && self.fits_cap(node)
     }
 
-    /// Whether the cap has a place for the permit of the server. The task takes nothing away.
+    /// Whether the cap has room for the server's permit. Unavailable servers do not count, because
+    /// a task takes nothing out of service.
     fn fits_cap(self, node: NodeId) -> bool {
         self.cluster.groups_of_permit(node, Some(self.name)).all(|(name, group)| {
             let limit = match self.cluster.cap_rule(group, true) {

@@ -1,4 +1,4 @@
-//! Decisions of a leader on its members' reports.
+//! Tests of the decisions that a leader makes from its members' reports.
 
 mod blocked;
 mod canary;
@@ -46,7 +46,7 @@ struct TestLeader {
     first: ReleaseId,
     /// Releases that no member has any more.
     deleted_releases: BTreeSet<ReleaseId>,
-    /// Releases on whose files all members work.
+    /// Releases whose files all members are busy writing or checking.
     awaits_disk: BTreeSet<ReleaseId>,
 }
 
@@ -447,7 +447,8 @@ fn only_the_oldest_permit_may_begin_after_the_cap_is_lowered() {
     assert_eq!(cluster.permits().values().map(may_begin).collect::<Vec<_>>(), [true, false, false]);
 }
 
-/// The permit takes a place under the cap, but no other member's turn.
+/// The permit still counts against the cap, but does not use up another member's place in the
+/// stage.
 #[test]
 fn remaining_servers_get_permits_after_a_holder_is_removed() {
     let mut leader = TestLeader::new(8, "2");

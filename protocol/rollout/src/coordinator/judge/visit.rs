@@ -1,4 +1,5 @@
-//! Rollouts whose new instances cannot be served, through no fault of the release: a page fails everywhere, or a balancer is locked out.
+//! Blocks a rollout whose new instances cannot serve through no fault of the release: a page fails
+//! on all servers, or a balancer cannot connect.
 
 use super::RolloutEvaluation;
 use crate::cluster::command::RolloutVerdict;
@@ -15,12 +16,12 @@ impl RolloutEvaluation<'_> {
         self.reports.site_check(self.name).is_some_and(|trial| trial.is_awaited(self.now))
     }
 
-    /// Whether a page fails on a new instance, and on those with which it is compared.
+    /// Whether a page fails both on a new instance and on the reference servers.
     pub(super) fn has_shared_page_failure(self) -> bool {
         self.reports.visit_checks(self.name).is_some_and(|it| it.shared.is_some())
     }
 
-    /// Blocks the rollout while that is so, and unblocks it afterwards.
+    /// Blocks the rollout during a shared page failure, and unblocks it afterwards.
     pub(super) fn shared_page_verdict(self) -> Option<RolloutVerdict> {
         let is_blocked_by_page = self.rollout.hold_reason() == Some(HoldReason::SharedPage);
         let Some(shared) = self.reports.visit_checks(self.name)?.shared.as_ref() else {
@@ -38,7 +39,7 @@ impl RolloutEvaluation<'_> {
         (!is_blocked_by_page).then_some(HoldReason::SharedPage.block(reason))
     }
 
-    /// Names a server with the release whose service is ready, and to which a balancer cannot connect.
+    /// Describes a server that is ready on the release, but to which a balancer cannot connect.
     pub(super) fn connection_blocker(self) -> Option<String> {
         if self.cluster.level() < Level::FIFTH || self.group.is_rolling_back() {
             return None;

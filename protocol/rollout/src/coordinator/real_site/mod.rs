@@ -1,5 +1,8 @@
-//! Visits of the real site in a rollout: before it, once the release has users, at its end, and while they fail (rule Real site of
-//! `docs/safety.md`). This file orders them, and `results` weighs them.
+//! Schedules visits of the real site during a rollout (rule Real site of `docs/safety.md`).
+//!
+//! Such a visit requests pages through the balancer, as a user would. Visits run before the
+//! rollout, once the release has traffic, at the end, and repeatedly while they fail. `results`
+//! assesses them.
 
 mod results;
 
@@ -24,50 +27,53 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use results::SiteVisitResults;
 
-/// Pause between two visits while the release fails them, and while the previous one does, too.
+/// Interval between two visits while the new release fails them.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between two visits while the previous release fails them too.
 const SHARED_FAILURE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Time for which the first server waits for the visit before the rollout. The deployment may be the cure of a site that hangs.
+/// How long the first server waits for the visit before the rollout. It is short because the
+/// deployment may be the fix for a site that hangs.
 const FIRST_VISIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Visits at one point of a rollout, if none meets the release that it is for.
+/// Maximum number of visits at one milestone, if none of them reaches the intended release.
 const TRIES_MAX: u8 = 4;
 
 /// Point of a rollout that gets a visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Milestone {
     Before,
-    /// The release has users in the stage with this index.
+    /// The release has traffic in the stage with this index.
     Traffic(usize),
     End,
 }
 
-/// Visits in one rollout.
+/// State of the visits of the real site in one rollout.
 #[derive(Debug, Default)]
 pub struct SiteCheck {
     rollout: RolloutId,
     reached: Option<Milestone>,
-    /// Visits that the rollout still waits for at that point, unless one meets its release.
+    /// Visits that the rollout still waits for at this milestone, unless one reaches the intended
+    /// release.
     tries_left: u8,
-    /// Orders without a result, by the node that has each.
+    /// Requested visits without a result, by the watcher that runs each.
     pending: BTreeMap<NodeId, SiteVisitRequest>,
     requested_at: Instant,
     notified_round: Round,
-    /// Files that new instances lack, and whether the site serves each by itself.
+    /// Files that are missing on new instances, and whether the site serves each without the
+    /// instance.
     files: BTreeMap<String, bool>,
     pub(super) results: SiteVisitResults,
 }
 
 impl HealthReports {
-    /// Returns the visits of a group's site in the rollout under way.
     pub(super) fn site_check(&self, name: &GroupName) -> Option<&SiteCheck> {
         self.site_checks.get(name)
     }
 }
 
 impl Coordinator {
-    /// Takes the results of visits, and orders those that are due.
+    /// Collects the results of visits, and requests the visits that are due.
     pub(super) fn update_site_checks(&mut self, now: Instant, cluster: &ClusterState) {
         let mut before = core::mem::take(&mut self.reports.site_checks);
         for (name, group) in cluster
@@ -86,7 +92,7 @@ impl Coordinator {
                     .fresh_report(now, cluster, *watcher)
                     .is_some_and(|report| report.closures.contains_key(name))
             };
-            // The page of a maintenance says nothing about a release.
+            // A maintenance page says nothing about a release.
             if group.maintenance().is_some() || group.watchers.iter().any(is_closed) {
                 continue;
             }
@@ -133,7 +139,8 @@ impl SiteCheck {
             && (now.since(self.requested_at) < FIRST_VISIT_TIMEOUT || !is_first)
     }
 
-    /// Takes the results that have come. Returns their requests that a balancer has counted for each release.
+    /// Collects the results that have arrived. Returns how many of the visits' requests a balancer
+    /// has counted for each release.
     fn collect_results(&mut self, evaluation: RolloutEvaluation<'_>) -> Vec<(ServingRelease, u64)> {
         let RolloutEvaluation { now, cluster, reports: evidence, name, rollout, .. } = evaluation;
         let mut counted = Vec::new();
@@ -153,7 +160,8 @@ impl SiteCheck {
                 request.files.iter().map(|path| (path.clone(), visit.own_files.contains(path))),
             );
             counted.extend(request.sides.keys().next().map(|side| (*side, visit.counted)));
-            // A release that has got users meanwhile may have answered in place of the other.
+            // If a release has started to get traffic since the request, it may have responded
+            // instead of the other release.
             if visit_request_for(evaluation, *watcher)
                 .sides
                 .keys()
@@ -253,7 +261,8 @@ impl SiteCheck {
         }
     }
 
-    /// Returns the words for balancers and holders: after a change, and in each round, as a message may be lost.
+    /// Returns the messages for watchers and holders. They are sent after a change, and again in
+    /// each round because a message may be lost.
     fn messages(&mut self, evaluation: RolloutEvaluation<'_>) -> Vec<(NodeId, VisitMessage)> {
         if core::mem::replace(&mut self.notified_round, evaluation.reports.round())
             == evaluation.reports.round()
@@ -281,7 +290,7 @@ impl SiteCheck {
     }
 }
 
-/// Returns an order with the instances to which the balancer of `watcher` sends.
+/// Returns a visit request that lists the instances to which the balancer of `watcher` sends.
 fn visit_request_for(evaluation: RolloutEvaluation<'_>, watcher: NodeId) -> SiteVisitRequest {
     let mut request = SiteVisitRequest::default();
     for (id, server, service) in evaluation.reports.balancer_entries(

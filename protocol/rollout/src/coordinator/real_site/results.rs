@@ -1,4 +1,5 @@
-//! Results of the visits of a real site, weighed like the requests of one route.
+//! Assesses the visits of the real site, with the same statistics as the requests of a single
+//! route.
 
 use crate::agent::visit::comparison::SiteComparison;
 use crate::agent::visit::real_site::ServingRelease;
@@ -13,7 +14,7 @@ use baton_base::id::NodeId;
 use baton_base::text;
 use baton_spec::intended::IntendedResponses;
 
-/// Bytes of a fault in a reason.
+/// Maximum bytes of a fault that a reason quotes.
 const FAULT_BYTES_MAX: usize = 400;
 
 /// Visits of both releases.
@@ -25,12 +26,12 @@ pub(in crate::coordinator) struct SiteVisitResults {
     new: RouteRecord,
     /// Last fault of the new release.
     fault: String,
-    /// Whether the new release has answered its last visit with 429.
+    /// Whether the new release has responded to its last visit with 429.
     pub(super) is_rate_limited: bool,
 }
 
 impl SiteVisitResults {
-    /// Begins with the status of the front page that an earlier leader has seen, if any.
+    /// Starts with the status of the front page that an earlier leader has seen, if any.
     pub(super) fn with_front_page(front_page: Option<u16>) -> Self {
         Self {
             reference: front_page.map(|status| {
@@ -44,7 +45,8 @@ impl SiteVisitResults {
         self.reference.as_ref()?.front_page_status()
     }
 
-    /// Adds the tours of one visit by `node`. `has_name` says that it has asked by the name of the site.
+    /// Adds the results of one visit by `node`. `has_name` means that the visit used the site's
+    /// host name.
     pub(super) fn add(
         &mut self,
         (at, node): (Second, NodeId),
@@ -78,7 +80,8 @@ impl SiteVisitResults {
         self.new.add(sample(worst.is_some()));
         if let Some(worst) = worst {
             self.fault = text::shorten(worst, FAULT_BYTES_MAX);
-            // The new release has failed each visit while it was alone, so the other one has given the good answers.
+            // The new release has failed every visit that reached it alone, so the good responses
+            // must have come from the previous release.
             if faults.contains(&None) {
                 self.old.add(sample(false));
             }
@@ -94,7 +97,8 @@ impl SiteVisitResults {
         self.old.is_failing()
     }
 
-    /// Returns the weight of the failures from the second `from` on, and the last one. `is_alone` says that no old server is left.
+    /// Assesses the failures from the second `from` on, and returns the last fault too. `is_alone`
+    /// means that no old server is left.
     pub(in crate::coordinator) fn assess(
         &self,
         from: Second,
@@ -111,7 +115,8 @@ impl SiteVisitResults {
             successes,
             false,
         );
-        // The past may be a single visit. But the next one follows in a second, so a suspicion costs little.
+        // The history may be a single visit. But the next visit follows within a second, so a
+        // suspicion costs little.
         let least = match streak.len() {
             CERTAIN_ALONE_STREAK_MIN.. if is_alone => Certainty::Worse,
             SUSPECT_STREAK_MIN.. => Certainty::Suspect,

@@ -1,24 +1,25 @@
-//! Usual requests of a service: an incident that has ended is no measure.
+//! Computes the baseline of a service: its normal requests, without any incident that has ended.
 
 use super::history::{RequestSeries, Second};
 use super::statistics::{CERTAIN_SCORE, is_material_difference};
 use super::symptom::Symptom;
 use crate::agent::request_counts::RequestCount;
 
-/// Returns the requests since the end of the last incident, or else all.
+/// Returns the requests since the end of the last incident, or all requests if there was none.
 pub fn baseline_requests(series: &RequestSeries) -> RequestCount {
     series.range(recovery_second(series, CERTAIN_SCORE)..).map(|(_, count)| *count).sum()
 }
 
-/// Returns the second from which on clearly fewer requests have failed or hung, or else 0. `score_min` is the logarithm of the factor by
-/// which such a change must explain the requests better than none.
+/// Returns the second from which clearly fewer requests have failed or hung, or 0 if there is none.
+/// `score_min` is the log-likelihood ratio by which such a change point must explain the requests
+/// better than no change.
 pub(super) fn recovery_second(series: &RequestSeries, score_min: f64) -> Second {
     let strict = |count: &RequestCount| Symptom::Unanswered.as_failures(*count);
     let all: RequestCount = series.values().map(strict).sum();
     let (mut later, mut best) = (RequestCount::default(), (score_min, 0));
     for (second, count) in series.iter().rev().map(|(second, it)| (second, strict(it))) {
         let earlier = all.checked_sub(later).unwrap_or_default();
-        // An incident ends with a failure, so only such places are tried.
+        // An incident ends with a failure, so only seconds with a failure are candidates.
         if count.failed > 0 && later.total() > 0 && is_material_difference(earlier, later) {
             let score = log_likelihood(earlier) + log_likelihood(later) - log_likelihood(all);
             best = if score > best.0 { (score, second + 1) } else { best };
@@ -28,7 +29,7 @@ pub(super) fn recovery_second(series: &RequestSeries, score_min: f64) -> Second 
     best.1
 }
 
-/// Returns the logarithm of the likelihood of a count, if each request fails with its share.
+/// Returns the log-likelihood of `count` under its own failure rate.
 fn log_likelihood(count: RequestCount) -> f64 {
     let part = |requests: u64| {
         requests as f64 * (requests.max(1) as f64 / count.total().max(1) as f64).ln()

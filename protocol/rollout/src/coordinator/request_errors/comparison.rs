@@ -1,4 +1,8 @@
-//! Comparison of a new release with the previous one, in which one bad server does not decide.
+//! Compares the failed requests of a new release with those of the previous release.
+//!
+//! While both releases have traffic, they are compared second by second. Afterwards, the new
+//! release is compared with a baseline of earlier requests. A single bad server does not decide the
+//! result.
 
 use std::collections::BTreeSet;
 
@@ -19,26 +23,28 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
 
-/// Last seconds of the previous release that show whether an outage had begun before it left: a large one, and a small one.
+/// Windows at the end of the previous release's traffic, in seconds, that show whether an outage
+/// had already begun. The short window detects a large outage, and the long window a small one.
 const OUTAGE_WINDOWS: [usize; 2] = [5, 30];
 
-/// Last seconds of a release in which a symptom must still show, and those in which it must prevail.
+/// A symptom must still show in this many of a release's last seconds.
 const CURRENT_SECONDS: u64 = 5;
+/// A symptom must dominate in this many of a release's last seconds.
 const RECENT_SECONDS: u64 = 60;
 
-/// Requests of a server below which no test can tell whether it has stood out.
+/// Below this number of requests, no test can tell whether a server is an outlier.
 const FEW_REQUESTS: u64 = 100;
 
-/// Score from which failures have ended, if no previous release is left to compare with.
+/// Score at which failures count as ended, if the previous release has no traffic left to compare
+/// with.
 const RECOVERY_SCORE_MIN: f64 = 5.0;
 
-/// Connections that may stay open on any release.
+/// Number of open connections that is normal for any release.
 const LINGERING_MAX: u64 = 4;
 
-/// Question to the history of a group.
+/// Inputs of a comparison between two releases of a group.
 #[derive(Clone, Copy, Debug)]
 pub struct ReleaseComparison<'a> {
-    /// Requests of the group.
     pub history: &'a RequestHistory,
     /// Release that is judged.
     pub release: ReleaseId,
@@ -48,16 +54,16 @@ pub struct ReleaseComparison<'a> {
     pub before: RequestCount,
     /// First second that counts.
     pub from: Second,
-    /// Whether a visit has seen a reason for which the release answers with more redirects.
+    /// Whether a visit has found a legitimate reason for the release to respond with more
+    /// redirects.
     pub redirects_are_intended: bool,
 }
 
-/// Answer to a [`ReleaseComparison`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ComparisonResult {
-    /// Result for the time in which both releases had users.
+    /// Result for the time in which both releases had traffic.
     pub concurrent: Assessment,
-    /// Result for the time since the previous release has none.
+    /// Result for the time since the previous release lost its traffic.
     pub alone: Assessment,
     /// Whether a release that fails every request would have been noticed.
     pub has_enough_requests: bool,
@@ -75,8 +81,11 @@ impl ComparisonResult {
         self.concurrent.certainty.max(self.alone.certainty).max(self.worst_route.certainty)
     }
 
-    /// Whether the previous release has served at the same time in which the new one has failed clearly more. If a suspicion
-    /// has `expired`, it is enough that one has served each request, and the other none.
+    /// Whether the new release has failed clearly more requests while the previous release was
+    /// serving at the same time.
+    ///
+    /// If a suspicion has `expired`, it is enough that the previous release has served every
+    /// request and the new one none.
     pub fn is_proven(self, expired: bool) -> bool {
         let Assessment { certainty, tried, baseline: measure, .. } = self.concurrent;
         let is_clear_cut =
@@ -90,7 +99,6 @@ impl ComparisonResult {
 }
 
 impl ReleaseComparison<'_> {
-    /// Compares the releases.
     pub fn run(self) -> ComparisonResult {
         let mut result = self.compare_failures();
         let (new, old) = (self.total(self.release, self.from), self.total(self.previous, 0));
@@ -102,7 +110,8 @@ impl ReleaseComparison<'_> {
                 result = ComparisonResult { symptom: Some(symptom), ..other };
             }
         }
-        // The streams of a drained server have moved to the previous release, and come back.
+        // Long-lived streams move from a drained server to the previous release, and later move
+        // back.
         let most = new.total().max(old.details.lingering.saturating_mul(4)).max(LINGERING_MAX);
         let stalled = self.history.stalls.unusual_count(self.release, self.from);
         ComparisonResult {
@@ -111,7 +120,8 @@ impl ReleaseComparison<'_> {
         }
     }
 
-    /// Returns the worst route that speaks against the release `now`. A doubt ends if nobody asks for its route again.
+    /// Returns the worst route that speaks against the release at `now`. A mere doubt expires if
+    /// nobody requests its route again.
     pub fn worst_route(self, now: Second) -> Option<BrokenRoute> {
         let Self { history, release, previous, from, .. } = self;
         RouteComparison { history, release, previous: Some(previous), from }.worst(|broken| {
@@ -124,7 +134,8 @@ impl ReleaseComparison<'_> {
         self.history.total_after_warmup((release, from), 0, from)
     }
 
-    /// Compares the releases with a symptom as a failure, if it prevails. The counts are those of both since the first second.
+    /// Compares the releases with `symptom` counted as a failure, if the symptom dominates. The
+    /// counts are those of the new and the previous release since `self.from`.
     fn compare_symptom(
         self,
         symptom: Symptom,
@@ -135,7 +146,8 @@ impl ReleaseComparison<'_> {
         let counts = match symptom {
             Symptom::Refused => !mutant::active(Mutant::RefusalsIgnored),
             Symptom::Redirected => !self.redirects_are_intended,
-            // HAProxy takes long polls for unanswered while their number grows. So it did on the previous release, during the drain.
+            // HAProxy counts long polls as unanswered while their number grows. The same happened
+            // on the previous release during the drain.
             Symptom::Unanswered => {
                 new.details.unanswered / 2 >= beside.details.unanswered
                     && !mutant::active(Mutant::HangsIgnored)
@@ -197,7 +209,8 @@ impl ReleaseComparison<'_> {
             ..self.compare_on_servers(&nodes(&tried), &old)
         };
         if tried.len() > 1 {
-            // A bad release fails on every server. If the others do well without the worst one, that server is the cause.
+            // A bad release fails on every server. If the others do well without the worst one,
+            // that server is the cause.
             tried.sort_by_key(|(count, _)| count.failed);
             tried.pop();
             let rest = self.compare_on_servers(&nodes(&tried), &old);
@@ -271,7 +284,8 @@ impl ReleaseComparison<'_> {
         result
     }
 
-    /// Returns whether a server had stood out with the previous release already, and has not got much worse.
+    /// Whether a server was already an outlier on the previous release, and has not become much
+    /// worse.
     fn was_already_failing(self, node: NodeId, now: RequestCount, old: &RequestSeries) -> bool {
         let own = self.history.seconds((node, self.previous), 0);
         let others =
@@ -295,7 +309,8 @@ impl ReleaseComparison<'_> {
     }
 }
 
-/// Returns requests that either fail or do not. Without the unanswered ones, the usual failures would be a large share on a cold instance.
+/// Reduces a count to served and failed requests, with unanswered ones as served. Without them, the
+/// usual failures would be a large share on a cold instance.
 fn unanswered_as_served(count: RequestCount) -> RequestCount {
     RequestCount::new(count.served.saturating_add(count.details.unanswered), count.failed)
 }
@@ -309,7 +324,8 @@ pub fn to_periods(seconds: impl Iterator<Item = RequestCount>) -> Vec<RequestPer
         .collect()
 }
 
-/// Joins seconds to the shortest periods that have requests on both sides. The last one may still lack those of the others.
+/// Merges seconds into the shortest periods that have requests on both sides. The last period may
+/// have no `others` yet.
 fn paired_periods(
     tried: impl Iterator<Item = (Second, RequestCount)>,
     others: impl Fn(Second, RequestCount) -> RequestCount,

@@ -1,20 +1,24 @@
-//! Test for few requests: nearly all of a release fail, and nearly none of another. The sequential test looks only at the failures, and
-//! on two servers needs 18 of them. Fisher's exact test also weighs the successes, and needs 7.
+//! Fisher's exact test for sites with few requests. It detects that nearly all requests fail on one
+//! release and nearly none on the other.
+//!
+//! The sequential test looks only at the failures, and needs 18 of them on two servers. This test
+//! also weighs the successes, and needs 7.
 
 use super::statistics::{Assessment, Certainty, RequestPeriod};
 use crate::agent::request_counts::RequestCount;
 
-/// Latest requests that are looked at. More are a matter for the sequential test.
+/// Number of the latest requests that are examined. The sequential test handles larger numbers.
 const REQUESTS_MAX: u64 = 60;
 
-/// Chance of the result up to which a release is worse, and up to which it is suspect.
+/// Highest p-values at which a release counts as worse, and as suspect.
 const WORSE_P_MAX: f64 = 0.001;
 const SUSPECT_P_MAX: f64 = 0.01;
 
 /// Periods in which a release must fail to be worse, because failures come in clusters.
 const PERIODS_MIN: usize = 4;
 
-/// Judges the latest periods, given the oldest first. `baseline` requests can make a release suspect, and only those beside it worse.
+/// Judges the latest of `periods`, which are sorted oldest first. The baseline `baseline` can only
+/// make a release suspect. Only concurrent requests can prove it worse.
 pub(super) fn assess(periods: &[RequestPeriod], baseline: RequestCount) -> Assessment {
     let (mut sum, mut failing, mut result) = (RequestPeriod::default(), 0, Assessment::default());
     for period in periods.iter().rev() {
@@ -51,7 +55,8 @@ pub(super) fn assess(periods: &[RequestPeriod], baseline: RequestCount) -> Asses
     result
 }
 
-/// Returns the chance that `tried` gets so many of the failures, if each request is as likely to have one.
+/// Returns the probability that `tried` has at least this many of the failures, if every request is
+/// equally likely to fail.
 fn p_value(tried: RequestCount, others: RequestCount) -> f64 {
     let all = tried + others;
     let ln_binomial = |n: u64, k: u64| {

@@ -1,15 +1,20 @@
-//! Answers that look like failures and are none: those that `baton.toml` names, limits of rates, refusals of unknown paths, and redirects that set a cookie.
+//! Responses that look like failures but do not count as failures:
+//! - statuses that `baton.toml` declares as intended
+//! - rate limits (429)
+//! - 4xx responses for routes that have never worked
+//! - redirects that set a cookie
 
 use crate::agent::request_counts::RequestCount;
 use crate::agent::routes::{RequestOutcome, RouteCount};
 use crate::coordinator::routes::history::RouteHistory;
 use baton_spec::intended::IntendedResponses;
 
-/// Facts about the release that has answered.
+/// What is known about the responding release, to decide which responses are exempt.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Exemptions<'a> {
     pub(super) intended: Option<&'a IntendedResponses>,
-    /// Whether a visit, which is slow and keeps its cookies, gets through.
+    /// Whether a visit reaches the page. A visit is slow and keeps its cookies, so rate limits and
+    /// cookie redirects should not stop it.
     pub(super) reaches_page: bool,
     pub(super) past: &'a RouteHistory,
 }
@@ -28,7 +33,8 @@ impl Exemptions<'_> {
         }
     }
 
-    /// Returns requests with the excused ones as served. Without their `routes`, only a whole class of statuses can be excused.
+    /// Returns `count` with the exempt requests counted as served. Without `routes`, only a whole
+    /// status class can be exempt.
     pub(super) fn apply(
         self,
         mut count: RequestCount,

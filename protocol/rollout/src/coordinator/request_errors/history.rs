@@ -1,4 +1,7 @@
-//! Requests of each instance of a group in the last minutes, from the counters of its balancers.
+//! Per-second request counts of each instance of a group over the last minutes, derived from the
+//! balancers' counters.
+//!
+//! An instance is one release on one server.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,19 +23,20 @@ use baton_spec::intended::IntendedResponses;
 
 /// Seconds for which requests are remembered.
 pub const HISTORY_SECONDS: u64 = 300;
-/// Longest pause between two readings, in seconds, for which the requests in between are counted. In a longer one, the server
-/// may have changed its release twice.
+/// Longest gap between two samples, in seconds, whose requests are still counted. During a longer
+/// gap, the server may have changed its release twice.
 const GAP_MAX: u64 = 3;
 
-/// Id under which the routes keep their past from before the last change of settings.
+/// Placeholder release under which the routes keep their history from before the last change of
+/// settings.
 pub const REPLACED_SETTINGS: ReleaseId = ReleaseId([0; 32]);
 
 /// Second of the leader's clock.
 pub type Second = u64;
-/// Requests by the second. It has every second in which a balancer was seen to use the instances, also one without requests.
+/// Requests per second. It has an entry for every second in which a balancer was seen to use the
+/// instances, even without requests.
 pub type RequestSeries = BTreeMap<Second, RequestCount>;
 
-/// Returns the second of a moment.
 pub fn second(now: Instant) -> Second {
     now.since(Instant::ZERO).as_secs()
 }
@@ -42,13 +46,10 @@ pub fn second(now: Instant) -> Second {
 pub struct CounterId {
     /// Node that reads the balancer.
     pub watcher: NodeId,
-    /// Server of the instance.
     pub node: NodeId,
-    /// Slot of the instance.
     pub slot: Slot,
 }
 
-/// Last reading of a counter.
 #[derive(Clone, Copy, Debug)]
 struct CounterSample {
     at: Second,
@@ -73,7 +74,8 @@ pub struct RequestHistory {
 }
 
 impl RequestHistory {
-    /// Takes a reading of a server in a balancer, with the fresh report of its service.
+    /// Records the counters of a server in a balancer. `service` is the fresh report of that
+    /// server's service.
     pub fn record_sample<'a>(
         &mut self,
         now: Second,
@@ -84,8 +86,9 @@ impl RequestHistory {
     ) {
         let Some(count) = server.requests else { return };
         let last = self.last_samples.get(&id).copied();
-        // The connections that a restart ends are errors to the balancer, and belong to neither release. So a release counts
-        // only from the reading at which the balancer sends to it.
+        // The balancer counts connections that a restart ends as errors, but they belong to neither
+        // release. So a release counts only from the first sample in which the balancer sends to
+        // it.
         let release = service
             .and_then(|(service, ports)| responding_release(service, ports, id.slot, server))
             .filter(|answering| {
@@ -100,7 +103,7 @@ impl RequestHistory {
         }
         let last = last
             .filter(|sample| sample.release == release && now.saturating_sub(sample.at) <= GAP_MAX);
-        // After a reload, the balancer counts from 0 again. That loses the requests of one reading.
+        // After a reload, the balancer counts from 0 again. That loses the requests of one sample.
         if let Some((release, new)) = release.zip(last.and_then(|it| count.checked_sub(it.count)))
             && (server.sends || new != RequestCount::default())
         {
@@ -108,7 +111,7 @@ impl RequestHistory {
                 && self.rate_limited_release != Some(release);
             let exemptions =
                 Exemptions { intended: intended(release), reaches_page, past: &self.routes };
-            // A report may repeat the last reading.
+            // A report may repeat the last sample.
             let routes = server.routes.iter().flatten().filter(|_| new != RequestCount::default());
             let routes = Vec::from_iter(routes.filter(|ended| {
                 !matches!(ended.outcome, RequestOutcome::Error(_)) || !exemptions.covers(ended)
@@ -119,7 +122,6 @@ impl RequestHistory {
         }
     }
 
-    /// Adds requests of an instance.
     pub fn add(&mut self, now: Second, instance: (NodeId, ReleaseId), count: RequestCount) {
         let series = self.instances.entry(instance).or_default();
         match series.back_mut().filter(|(second, _)| *second == now) {
@@ -129,8 +131,11 @@ impl RequestHistory {
         self.timeline.add(now, instance.1, count);
     }
 
-    /// Returns whether the instances of `release` serve less than half as many users from the second `from` on as those of `previous`
-    /// did. A scanner only adds refused requests, also where a balancer sends all of them to one server.
+    /// Whether the instances of `release` serve less than half as many requests from the second
+    /// `from` on as the instances of `previous` did.
+    ///
+    /// This tells a broken site from a scanner. A scanner only adds 4xx responses, even if a
+    /// balancer sends all its requests to one server.
     pub fn has_lost_users(
         &self,
         (release, from): (ReleaseId, Second),
@@ -148,7 +153,9 @@ impl RequestHistory {
         2.0 * rate(release, from) < rate(previous, 0)
     }
 
-    /// Returns the requests with a symptom as failures. Each instance of `release` begins when it is warm, counted from the second `from`.
+    /// Returns a copy in which requests with `symptom` count as failures. Each instance of
+    /// `release` is included only after its warm-up, which starts at the second `from` at the
+    /// earliest.
     pub(in crate::coordinator) fn with_symptom_as_failure(
         &self,
         symptom: Symptom,
@@ -164,7 +171,8 @@ impl RequestHistory {
         Self { instances: self.instances.keys().map(series).collect_map(), ..Self::default() }
     }
 
-    /// Returns the requests of `release` from the second `from` on, without the first `warmup` seconds of each instance since `began`.
+    /// Sums the requests of `release` from the second `from` on. It skips the first `warmup`
+    /// seconds that each instance has had since `began`.
     pub fn total_after_warmup(
         &self,
         (release, began): (ReleaseId, Second),
@@ -193,7 +201,8 @@ impl RequestHistory {
         own.filter_map(|(_, series)| Some(series.back()?.0)).max()
     }
 
-    /// Lets the requests that were counted as `new` stand for `release`, and forgets its earlier ones, if there are such requests.
+    /// Relabels the requests of `new` as requests of `release`, and forgets the earlier requests of
+    /// `release`. Does nothing if `new` has no requests.
     pub fn replace_release(&mut self, release: ReleaseId, new: ReleaseId) {
         if new == release || self.last_second(new).is_none() {
             return;
@@ -209,7 +218,6 @@ impl RequestHistory {
             .collect_map();
     }
 
-    /// Forgets what is too old.
     pub fn prune(&mut self, now: Second) {
         self.routes.prune(now);
         let is_old = |second: Second| second + HISTORY_SECONDS < now;
@@ -220,7 +228,7 @@ impl RequestHistory {
         });
     }
 
-    /// Returns the requests of the chosen instances alone.
+    /// Returns a copy with only the chosen instances.
     #[must_use]
     pub fn filtered(&self, is_chosen: impl Fn(NodeId, ReleaseId) -> bool) -> Self {
         let chosen =
@@ -231,7 +239,7 @@ impl RequestHistory {
         }
     }
 
-    /// Returns whether any balancer tells the paths of its requests.
+    /// Whether any balancer reports the paths of its requests.
     pub fn has_routes(&self) -> bool {
         self.last_samples.values().any(|reading| reading.has_routes)
     }
@@ -280,7 +288,8 @@ impl RequestHistory {
     }
 }
 
-/// Returns the release that answers at a server of the balancer; `None` while one is drained or stops there.
+/// Returns the release that responds at a server entry of the balancer; `None` while an instance
+/// there is draining or stopping.
 pub fn responding_release(
     service: &ServiceReport,
     ports: Ports,

@@ -1,25 +1,32 @@
-//! Time for which a rollout waits for more requests. A doubt ends by waiting, and a suspicion never does.
+//! Decides how long a rollout waits for more requests when the comparison is inconclusive.
+//!
+//! A doubt (`Certainty::Doubtful`) holds the rollout for a limited time, after which the rollout
+//! continues. A suspicion (`Certainty::Suspect`) is never cleared by waiting alone. A control
+//! server is one that returns to the previous release for comparison.
 
 use super::comparison::ComparisonResult;
 use super::history::Second;
 use super::statistics::Certainty;
 
-/// Seconds for which a doubt holds up a rollout. A new instance is warm by then.
+/// How long a doubt holds a rollout. A new instance is warm by then.
 pub const DOUBT_HOLD_SECONDS: u64 = 30;
 
-/// The same for connections that stay open. By default, nginx gives a request up after 60 s, which then counts as failed.
+/// How long stalled requests hold a rollout. By default, nginx gives up on a request after 60 s,
+/// and the request then counts as failed.
 const STALL_HOLD_SECONDS: u64 = 70;
 
-/// Seconds after which a suspicion ends the rollout. Without the previous release beside it, only time tells a release from an outage.
+/// Seconds after which a suspicion ends the rollout. If the previous release has no traffic, only
+/// time can tell a bad release from an outage.
 pub const SUSPICION_TIMEOUT: u64 = 90;
 
-/// Seconds of suspicion against all requests together after which a server goes back. Many outages end sooner.
+/// Seconds for which the overall failure rate must be suspect before a control server rolls back.
+/// Many outages end sooner.
 const CONTROL_DELAY: u64 = 5;
 
 /// Effect of the requests on a rollout whose release is not clearly worse.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HoldStatus {
-    /// Nothing holds it up.
+    /// Nothing holds the rollout.
     #[default]
     Proceed,
     /// No further server gets the release, and the rollout does not end.
@@ -28,18 +35,19 @@ pub enum HoldStatus {
     Expired,
 }
 
-/// Seconds since which the requests of a release have given each cause to wait, without a break.
+/// The second since which each reason to wait has applied without a break.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HoldTimers {
     doubtful_since: Option<Second>,
     stalled_since: Option<Second>,
     suspect_since: Option<Second>,
-    /// Arrival of a control server.
+    /// When a control server became ready on the previous release.
     control_since: Option<Second>,
 }
 
 impl HoldTimers {
-    /// Returns the state at the arrival of a control server: the comparison gets the time of a doubt, and a suspicion begins anew.
+    /// Returns the state for the moment when a control server is ready. The comparison gets as much
+    /// time as a doubt, and any suspicion starts over.
     pub fn with_control(now: Second) -> Self {
         Self { control_since: Some(now), ..Self::default() }
     }
@@ -51,7 +59,7 @@ impl HoldTimers {
             || (has_lasted && result.certainty() >= Certainty::Suspect)
     }
 
-    /// Follows the latest comparison.
+    /// Updates the timers with the latest comparison.
     pub fn update(&mut self, now: Second, result: ComparisonResult) -> HoldStatus {
         let elapsed = |since: &mut Option<Second>, applies: bool| {
             *since = since.or(Some(now)).filter(|_| applies);
@@ -59,12 +67,13 @@ impl HoldTimers {
         };
         let is_doubtful = result.certainty() >= Certainty::Doubtful;
         let is_suspect = result.certainty() >= Certainty::Suspect;
-        // A suspicion that wavers keeps its beginning, and the doubt after it gets its whole time.
+        // A suspicion that briefly drops to a doubt keeps its start time. A doubt that follows a
+        // suspicion gets its full time.
         let stays = is_suspect || (is_doubtful && self.suspect_since.is_some());
         let suspect = elapsed(&mut self.suspect_since, stays).filter(|_| is_suspect);
         let doubtful = elapsed(&mut self.doubtful_since, is_doubtful && !is_suspect);
         let lingering = elapsed(&mut self.stalled_since, result.has_stalled_requests);
-        // The doubt about a route has its own end, which each further failure puts off.
+        // A doubt about a route has its own expiry, which each further failure postpones.
         let doubt_timeout = if result.worst_route.certainty > Certainty::Alike {
             SUSPICION_TIMEOUT
         } else {

@@ -1,9 +1,14 @@
-//! Failed requests: what the balancers count, and whether a release is to blame.
+//! Statistics of the error guard: counts the failed requests in the balancers, and tests whether a
+//! release is to blame.
 //!
-//! * [`history`]: the requests of each instance in the last minutes; [`timeline`]: those of each release in the last rollout;
-//!   [`baseline`]: those that are a measure
-//! * [`statistics`], `few`: whether a share of failed requests is clearly worse than another; [`symptom`]: what else counts as a failure; `excuses`: what does not
-//! * [`comparison`]: which shares are compared; [`hold`]: how long a rollout waits for more requests
+//! - [`history`]: the requests of each instance in the last minutes
+//! - [`timeline`]: the requests of each release in the last rollout
+//! - [`baseline`]: the baseline against which a release is compared
+//! - [`statistics`], `few`: tests of whether one failure rate is clearly worse than another
+//! - [`symptom`]: what counts as a failure besides a 5xx status
+//! - `excuses`: error responses that do not count as failures
+//! - [`comparison`]: which requests are compared
+//! - [`hold`]: how long a rollout waits for more requests
 
 pub mod baseline;
 pub mod comparison;

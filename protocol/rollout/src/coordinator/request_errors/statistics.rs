@@ -1,36 +1,37 @@
-//! Sequential test of whether requests fail clearly more often than others do. `docs/decisions/0011-error-guard.md` gives the
-//! reasons.
+//! Sequential test of whether requests fail clearly more often than others do.
+//! `docs/decisions/0011-error-guard.md` gives the reasons.
 //!
-//! Each period adds the logarithm of a likelihood ratio to a score: how much better "several times as many failures" explains
-//! it than "as many". The test may be repeated after every period, because by chance alone, a sum that begins at a given
-//! period ever reaches the score s with a probability of at most e^-s (Ville's inequality).
+//! Each period adds the logarithm of a likelihood ratio to a score: how much better "several times
+//! as many failures" explains it than "as many". The test may be repeated after every period,
+//! because by chance alone, a sum that begins at a given period ever reaches the score s with a
+//! probability of at most e^-s (Ville's inequality).
 
 use crate::agent::request_counts::RequestCount;
 
-/// Factors by which a bad release may fail more often. Each has its own score.
+/// Factors by which a bad release may fail more often. Each factor has its own score.
 const FACTORS: [f64; 4] = [2.5, 6.0, 20.0, 400.0];
 /// Score from which chance is ruled out: once in 160,000.
 pub(super) const CERTAIN_SCORE: f64 = 12.0;
-/// Score from which a rollout waits for more requests: two failures on the first of eight servers, and none on the others.
+/// Score from which a rollout waits for more requests: two failures on the first of eight servers,
+/// and none on the others.
 const SUSPECT_SCORE: f64 = 4.0;
 /// Score from which a rollout waits for a short time: three failures on one of two servers.
 const DOUBTFUL_SCORE: f64 = 2.0;
-/// Periods without a failure that can end a suspicion, and the chance of their requests up to which they do.
+/// A suspicion ends after at least this many periods without a failure, if such a gap is at most as
+/// likely as `CALM_CHANCE_MAX`.
 const CALM_PERIODS_MIN: usize = 3;
 const CALM_CHANCE_MAX: f64 = 0.01;
-/// Least difference of two shares that matters.
+/// Smallest difference between two failure rates that matters.
 const EFFECT_MIN: f64 = 0.01;
 
 /// Requests of one period, of a second or more.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestPeriod {
-    /// Requests that are judged.
     pub judged: RequestCount,
     /// Requests to the other servers.
     pub others: RequestCount,
 }
 
-/// Standard by which requests are judged.
 #[derive(Clone, Copy, Debug)]
 pub enum ComparisonBaseline {
     /// The other requests of the same period.
@@ -39,24 +40,23 @@ pub enum ComparisonBaseline {
     Earlier(RequestCount),
 }
 
-/// Result of the test.
+/// How certain it is that the judged requests fail more often than the baseline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Certainty {
-    /// Nothing speaks against the requests.
+    /// There is no sign of a difference.
     #[default]
     Alike,
-    /// Some have failed, and may well have done so by chance.
+    /// Some requests have failed, quite possibly by chance.
     Doubtful,
-    /// They fail more often, perhaps by chance or only for a moment.
+    /// The requests fail more often, perhaps by chance or only for a moment.
     Suspect,
-    /// They fail clearly more often.
+    /// The requests fail clearly more often.
     Worse,
 }
 
 /// Result of the test, with the requests that show it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Assessment {
-    /// Result.
     pub certainty: Certainty,
     /// Judged requests since the difference began.
     pub tried: RequestCount,
@@ -67,9 +67,12 @@ pub struct Assessment {
 }
 
 impl ComparisonBaseline {
-    /// Returns the highest score of one period. Failures come in clusters, as when one process dies with all its requests. So a
-    /// difference must show in 4 periods, and in 10 if no other servers tell a bad moment from a bad release. If every request
-    /// fails, users pay most for each further period, and 3 are enough.
+    /// Returns the highest score that one period can add. Failures come in clusters, for example
+    /// when a process dies with all its requests.
+    ///
+    /// So a difference must show in 4 periods, or in 10 if there are no other servers to tell a bad
+    /// moment from a bad release. If every request fails, 3 periods are enough, because each
+    /// further period costs the users most.
     fn score_max(self, period: RequestPeriod) -> f64 {
         match self {
             Self::Others if period.judged.served == 0 => CERTAIN_SCORE / 2.99,
@@ -79,7 +82,8 @@ impl ComparisonBaseline {
     }
 
     fn score(self, RequestPeriod { judged: tried, others }: RequestPeriod, factor: f64) -> f64 {
-        // Among how many trials the judged requests could fail, and the chance of each if they are no worse.
+        // The number of trials in which the judged requests could fail, and the probability of each
+        // if the release is no worse.
         let (trials, chance) = match self {
             Self::Others => {
                 let all = tried + others;
@@ -91,19 +95,21 @@ impl ComparisonBaseline {
     }
 }
 
-/// Returns the highest share of failures that could have given this count: three standard deviations above it.
+/// Returns the highest share of failures that could have given this count: three standard
+/// deviations above it.
 fn highest_share(count: RequestCount) -> f64 {
     let failed = count.failed as f64;
     ((failed + 3.0 * failed.sqrt() + 5.0) / (count.total() as f64 + 5.0)).min(1.0)
 }
 
-/// Returns whether a difference matters: at least one percentage point, and twice the failures or half the successes.
+/// Returns whether a difference matters: at least one percentage point, and twice the failures or
+/// half the successes.
 pub fn is_material_difference(judged: RequestCount, baseline: RequestCount) -> bool {
     let usual = baseline.failure_rate();
     judged.failure_rate() >= usual + usual.min((1.0 - usual) / 2.0).max(EFFECT_MIN)
 }
 
-/// Judges periods, given the oldest first. The difference may have begun in any of them.
+/// Judges `periods`, which are sorted oldest first. The difference may have begun in any of them.
 pub fn assess(periods: &[RequestPeriod], baseline: ComparisonBaseline) -> Assessment {
     let (mut scores, mut sum) = ([(0.0, 0.0); FACTORS.len()], RequestPeriod::default());
     let mut result = Assessment::default();
@@ -111,7 +117,7 @@ pub fn assess(periods: &[RequestPeriod], baseline: ComparisonBaseline) -> Assess
     let calm = || periods.iter().rev().take_while(|it| it.judged.failed == 0);
     let calm =
         calm().nth(CALM_PERIODS_MIN - 1).map_or(0, |_| calm().map(|it| it.judged.served).sum());
-    // Requests that went on failing as often would hardly have left such a gap.
+    // If the requests were still failing at the same rate, such a gap would be very unlikely.
     let is_over = |judged: RequestCount| {
         let before = RequestCount::new(judged.served.saturating_sub(calm), judged.failed);
         calm > 0 && (1.0 - before.failure_rate()).powf(calm as f64) <= CALM_CHANCE_MAX

@@ -1,24 +1,26 @@
-//! Ways in which a release fails its users with a status below 500, or with none. Each is usual in small numbers, so it counts only if
-//! it prevails, and was rare before.
+//! Symptoms: ways in which a release fails its users without a 5xx status.
+//!
+//! Each symptom is normal in small numbers, so it counts only if it dominates the requests and was
+//! rare before.
 
 use crate::agent::request_counts::RequestCount;
 
-/// Seconds with users after which an instance is warm.
+/// An instance is warm after this many seconds with traffic.
 const WARMUP_SECONDS: u64 = 20;
 
-/// Factor by which the typical answer must have got slower.
+/// Factor by which the typical response must have slowed down.
 const SLOWDOWN_FACTOR: u64 = 5;
 
 /// Way in which requests go wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Symptom {
-    /// They hang.
+    /// Requests hang.
     Unanswered,
-    /// They get a status from 400 to 499, as from a site that has vanished.
+    /// Requests get a 4xx status, as from a site that has vanished.
     Refused,
-    /// They get a redirect, as in a loop.
+    /// Requests get a redirect, as in a redirect loop.
     Redirected,
-    /// Their answers are far slower.
+    /// Responses are far slower than before.
     Slow,
 }
 
@@ -47,7 +49,7 @@ impl Symptom {
         self.count_in(count) as f64 / self.as_failures(count).total().max(1) as f64
     }
 
-    /// Whether the symptom prevails among these requests, and was rare among the `baseline` ones.
+    /// Whether the symptom dominates `count`, and was rare in `baseline`.
     pub fn dominates(self, count: RequestCount, baseline: RequestCount) -> bool {
         let (share, before) = (self.share(count), self.share(baseline));
         let time = |it: RequestCount| it.typical_milliseconds().unwrap_or(0);
@@ -58,7 +60,8 @@ impl Symptom {
         }
     }
 
-    /// Returns the first seconds of an instance in which the symptom says nothing about its release.
+    /// Returns for how many seconds after an instance's start the symptom says nothing about its
+    /// release.
     pub fn warmup_seconds(self) -> u64 {
         match self {
             Self::Unanswered | Self::Slow => WARMUP_SECONDS,
@@ -66,7 +69,7 @@ impl Symptom {
         }
     }
 
-    /// Returns words that may follow "counting".
+    /// Returns a phrase that can follow "counting" in a message.
     pub fn description(self) -> &'static str {
         match self {
             Self::Unanswered => "requests that hang",

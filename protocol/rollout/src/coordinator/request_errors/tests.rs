@@ -1,4 +1,5 @@
-//! Tests of the count of requests and of their comparison. The simulator runs them in whole rollouts.
+//! Tests of how requests are counted and compared. The simulator tests the same code in whole
+//! rollouts.
 
 mod false_alarms;
 
@@ -23,7 +24,8 @@ fn failed_of(failed: u64, total: u64) -> RequestCount {
     RequestCount::new(total - failed, failed)
 }
 
-/// Servers, their release, the seconds, and how many of each server's 1,000 requests fail in each second.
+/// Servers, their release, the seconds, and how many of each server's 1,000 requests fail in each
+/// second.
 type Stretch = (Range<u8>, ReleaseId, Range<u64>, u64);
 
 fn compare(stretches: &[Stretch]) -> ComparisonResult {
@@ -85,7 +87,8 @@ fn client_errors_count_only_if_they_dominate_and_were_rare() {
     assert_eq!([judged(40, 0), judged(100, 40), judged(90, 90)], [Certainty::Alike; 3]);
 }
 
-/// Compares the releases on two servers after `seconds`. Each of these gets a request every `pause` seconds, in turn.
+/// Compares the releases on two servers after `seconds`. The servers alternate, and each gets a
+/// request every `pause` seconds.
 fn compare_quiet_site(
     seconds: u64,
     pause: u64,

@@ -1,4 +1,4 @@
-//! Requests of each release over the time of a group's last rollout, however long that takes.
+//! Request counts of each release over the whole of a group's last rollout, in bounded memory.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,13 @@ use super::history::Second;
 use crate::agent::request_counts::RequestCount;
 use baton_base::id::{ReleaseId, RolloutId};
 
-/// Number of steps in a timeline. When they are used up, each two become one.
+/// Maximum number of steps in a timeline. When it is reached, adjacent steps are merged in pairs.
 const STEPS_MAX: u64 = 60;
 
-/// Requests in steps of equal length, from the moment at which this leader has learned of a rollout.
+/// Requests in steps of equal length, starting when this leader learned of the rollout.
 #[derive(Clone, Debug, Default)]
 pub struct RequestTimeline {
-    /// Rollout that the requests belong to.
     pub rollout: Option<RolloutId>,
-    /// First second.
     pub began: Second,
     /// Last second, once the rollout is over.
     pub ended: Option<Second>,
@@ -22,12 +20,12 @@ pub struct RequestTimeline {
     pub step: u64,
     /// Requests of each release in each step.
     pub releases: BTreeMap<ReleaseId, Vec<RequestCount>>,
-    /// Requests among them that were those of visits.
+    /// How many of these requests came from baton's own visits.
     visits: BTreeMap<ReleaseId, u64>,
 }
 
 impl RequestTimeline {
-    /// Follows the rollout that is under way.
+    /// Starts a new timeline for a new rollout, and ends the timeline when `rollout` is `None`.
     pub fn track_rollout(&mut self, now: Second, rollout: Option<RolloutId>) {
         if rollout.is_none() {
             self.ended.get_or_insert(now);
@@ -54,13 +52,13 @@ impl RequestTimeline {
         }
     }
 
-    /// Takes note that a balancer counts these requests of a visit.
+    /// Records that `count` of the requests that a balancer counted came from a visit.
     pub fn exclude_visit_requests(&mut self, release: ReleaseId, count: u64) {
         let sum = self.visits.entry(release).or_default();
         *sum = sum.saturating_add(count);
     }
 
-    /// Returns all requests of users to a release.
+    /// Returns all requests to a release, except those of visits.
     pub fn total(&self, release: ReleaseId) -> RequestCount {
         let all: RequestCount = self.releases.get(&release).into_iter().flatten().copied().sum();
         RequestCount {

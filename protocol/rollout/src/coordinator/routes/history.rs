@@ -1,4 +1,4 @@
-//! Recent past of each route of a group. A new leader begins without any.
+//! Recent results of each route of a group, per release. A new leader starts with an empty history.
 
 use core::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,21 +8,23 @@ use crate::agent::routes::{ROUTE_BYTES_MAX, RequestOutcome, RouteCount, RouteTab
 use crate::coordinator::request_errors::history::{HISTORY_SECONDS, Second};
 use baton_base::id::{NodeId, ReleaseId};
 
-/// Seconds after which a route without requests is forgotten. A deployment in the evening meets its users in the morning.
+/// Seconds after which a route without requests is forgotten. A release that is deployed in the
+/// evening may get its first users in the morning.
 const ROUTE_RETENTION: u64 = 24 * 60 * 60;
 
-/// Releases of which a route has records.
+/// Maximum number of releases for which a route keeps records.
 const RELEASES_MAX: usize = 4;
 
-/// Successes from which a route is known, and from which it is usual.
+/// Successes that a route needs before it is judged.
 pub(super) const KNOWN_SUCCESSES_MIN: u32 = 2;
+/// Successes that a route needs before it is listed as not yet served by a release.
 const COMMON_SUCCESSES_MIN: u32 = 5;
 
-/// Routes that a finding names as those that fail most, and the seconds in which they do.
+/// A message names at most this many routes: those with the most failures in the last
+/// `FAILING_SECONDS`.
 const FAILING_MAX: usize = 3;
 const FAILING_SECONDS: u64 = 60;
 
-/// Records of one route.
 #[derive(Debug, Default)]
 pub(super) struct RouteEntry(Vec<(ReleaseId, RouteRecord)>);
 
@@ -47,7 +49,8 @@ impl RouteEntry {
         self.0.iter().find(|(own, _)| *own == release).map(|(_, record)| record)
     }
 
-    /// Returns the requests with the other releases. One that has never served the route is no measure.
+    /// Returns the requests on all other releases. A release that has never served the route is no
+    /// baseline, and is left out.
     pub(super) fn total_of_other_releases(&self, release: ReleaseId) -> RequestTally {
         let others =
             self.0.iter().filter(|(own, record)| *own != release && record.total.served > 0);
@@ -56,7 +59,7 @@ impl RouteEntry {
 }
 
 impl RouteHistory {
-    /// Adds requests of an instance. A status from 400 to 499 speaks neither for a route nor against it.
+    /// Adds requests of an instance. A 4xx status counts neither for nor against a route.
     pub fn add(&mut self, now: Second, (node, release): (NodeId, ReleaseId), ended: &RouteCount) {
         let tally = match ended.outcome {
             _ if !(1..=ROUTE_BYTES_MAX).contains(&ended.route.len()) || ended.count == 0 => return,
@@ -90,7 +93,8 @@ impl RouteHistory {
         self.routes.uses(route) > 0
     }
 
-    /// Gives the records of the release `from` to `to`, whose own are forgotten.
+    /// Moves the records of the release `from` to the release `to`, and drops the earlier records
+    /// of `to`.
     pub fn rename(&mut self, from: ReleaseId, to: ReleaseId) {
         self.routes.retain(|RouteEntry(records)| {
             records.retain(|(own, _)| *own != to);
@@ -99,7 +103,6 @@ impl RouteHistory {
         });
     }
 
-    /// Forgets what is too old.
     pub fn prune(&mut self, now: Second) {
         self.known = self.known.split_off(&(now.saturating_sub(HISTORY_SECONDS), NodeId([0; 32])));
         self.routes.retain(|RouteEntry(records)| {
@@ -108,7 +111,7 @@ impl RouteHistory {
         });
     }
 
-    /// Returns the usual routes that `release` has not served, the most important first.
+    /// Returns the common routes that `release` has not served, the most important first.
     pub fn unserved(&self, release: ReleaseId) -> Vec<&str> {
         let is_unserved = |route: &RouteEntry| {
             route.total_of_other_releases(release).served >= COMMON_SUCCESSES_MIN
@@ -121,7 +124,8 @@ impl RouteHistory {
         names
     }
 
-    /// Returns words such as ". Most often: POST /cart, GET /" for `release`, or for all; none if no route has failed lately.
+    /// Returns a message suffix such as ". Most often: POST /cart, GET /" for `release`, or for all
+    /// releases. It is empty if no route has failed recently.
     pub fn describe_most_failing(&self, now: Second, release: Option<ReleaseId>) -> String {
         let failures = |RouteEntry(records): &RouteEntry| {
             let chosen =

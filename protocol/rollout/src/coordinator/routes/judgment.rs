@@ -1,4 +1,7 @@
-//! Whether a route that has worked, and now only fails, speaks against a release. `docs/decisions/0022-routes.md` gives the reasons.
+//! Decides whether a release is to blame for a route that used to work and fails every request.
+//!
+//! A streak is a run of seconds in which the route only failed. The less likely the streak is by
+//! the route's history, the more it counts. `docs/decisions/0022-routes.md` gives the reasons.
 
 use super::history::{KNOWN_SUCCESSES_MIN, RouteEntry, RouteHistory};
 use super::streak::{RequestTally, RouteRecord, RouteSample};
@@ -8,44 +11,42 @@ use crate::coordinator::request_errors::symptom::Symptom;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
 
-/// Chances of a streak up to which it is a doubt, a suspicion, and no accident.
+/// Highest probabilities at which a streak counts as doubtful, suspect and certain.
 const DOUBTFUL_P_MAX: f64 = 0.2;
 const SUSPECT_P_MAX: f64 = 0.01;
 const CERTAIN_P_MAX: f64 = 0.001;
 
-/// Seconds with failures from which a streak is suspect; certain beside the previous release; and certain without it.
+/// Minimum lengths of a streak, in seconds with failures: to be suspect, to be certain while the
+/// previous release serves, and to be certain without it.
 pub(in crate::coordinator) const SUSPECT_STREAK_MIN: usize = 3;
 const CERTAIN_STREAK_MIN: usize = 4;
 pub(in crate::coordinator) const CERTAIN_ALONE_STREAK_MIN: usize = 8;
 
-/// Seconds around a streak in which the other routes show an outage.
+/// Failures of other routes within this margin around a streak indicate an outage.
 const OUTAGE_MARGIN_SECONDS: u64 = 1;
 
-/// Weight of one failing route, or of the failing visits of the real site.
+/// How strongly one failing route, or the failing visits of the real site, speak against a release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreakAssessment {
-    /// Result.
     pub certainty: Certainty,
-    /// Evidence from the previous release.
     pub control: ControlResult,
 }
 
-/// Answers of the previous release to the same requests, since the new one has begun to fail them.
+/// How the previous release has handled the same requests since the new release began to fail them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ControlResult {
-    /// No success lies between two of those failures.
+    /// The previous release had no success between two of the failures.
     #[default]
     Missing,
-    /// Some success does.
+    /// The previous release had a success between two of the failures.
     Works,
 }
 
 /// Route that speaks against a release.
 #[derive(Clone, Debug)]
 pub struct BrokenRoute {
-    /// Weight of the failures.
     pub assessment: StreakAssessment,
-    /// Second and server of the last one.
+    /// Second and server of the last failure.
     pub last_failure: (Second, NodeId),
     is_unserved: bool,
     route: String,
@@ -54,10 +55,9 @@ pub struct BrokenRoute {
     before: RequestTally,
 }
 
-/// Question to the routes of a group.
+/// Inputs of a comparison of a group's routes with their history.
 #[derive(Clone, Copy, Debug)]
 pub struct RouteComparison<'a> {
-    /// Requests of the group.
     pub history: &'a RequestHistory,
     /// Release that is judged.
     pub release: ReleaseId,
@@ -68,7 +68,8 @@ pub struct RouteComparison<'a> {
 }
 
 impl StreakAssessment {
-    /// Weighs failures in `length` seconds, which have this `chance`, and between which the previous release has had `successes`.
+    /// Assesses a streak of `length` seconds that has the probability `chance`. `successes` counts
+    /// the seconds within the streak in which the previous release served.
     pub(in crate::coordinator) fn new(
         length: usize,
         chance: f64,
@@ -94,12 +95,14 @@ impl StreakAssessment {
 }
 
 impl BrokenRoute {
-    /// Whether the release has failed the route from its first request on. A single user who leaves is no sign of that.
+    /// Whether the release has failed the route from its first request on. A single request that a
+    /// user abandons is not enough.
     pub fn has_never_worked(&self) -> bool {
         self.is_unserved && (!self.has_hung || self.assessment.certainty >= Certainty::Suspect)
     }
 
-    /// Describes the failures. `new` names the release, and `old` the previous one while that has users.
+    /// Describes the failures. `new` names the release, and `old` names the previous release while
+    /// it has traffic.
     pub fn describe(&self, new: &str, old: Option<&str>) -> String {
         let Self { route, failed, before, .. } = self;
         let requests = if *failed == 1 {
@@ -125,7 +128,7 @@ impl BrokenRoute {
 }
 
 impl RouteComparison<'_> {
-    /// Returns the worst of the broken routes that `is_relevant`.
+    /// Returns the worst of the broken routes for which `is_relevant` is true.
     pub fn worst(self, is_relevant: impl Fn(&BrokenRoute) -> bool) -> Option<BrokenRoute> {
         let routes =
             || self.history.routes.routes.iter().filter(|_| !mutant::active(Mutant::RoutesIgnored));
@@ -158,7 +161,8 @@ impl RouteComparison<'_> {
             .previous
             .and_then(|previous| self.history.last_second(previous))
             .is_none_or(|left| left + OUTAGE_MARGIN_SECONDS < last.at);
-        // A single failure just before the previous release has left may be chance, and no success can follow it.
+        // A single failure just before the previous release lost its traffic may be chance, and no
+        // success can follow to clear it.
         let is_shared = |old: &RouteRecord| {
             old.shares_failures(first.at) && (!is_alone || old.streak(0).nth(1).is_some())
         };
@@ -205,8 +209,9 @@ impl RouteComparison<'_> {
 }
 
 impl RouteHistory {
-    /// Returns the share of failures that an outage or a bad server explains: that of the other requests in the seconds of a streak,
-    /// or that of its servers at any time.
+    /// Returns the failure rate that an outage or a bad server explains. It is the higher of two
+    /// rates: that of the other requests during the streak, and that of the streak's servers at any
+    /// time.
     fn background_failure_rate(&self, streak: &[&RouteSample]) -> f64 {
         let mut sums = [RequestTally::default(); 2];
         for ((second, node), tally) in &self.known {

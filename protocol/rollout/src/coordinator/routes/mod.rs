@@ -1,7 +1,10 @@
-//! Single routes, each judged against its own past (rule Routes of `docs/safety.md`).
+//! Detects a single broken route, such as `POST /cart`, by comparing it with its own history (rule
+//! Routes of `docs/safety.md`).
 //!
-//! * [`history`]: the past of each route; `streak`: failures in a row; [`judgment`]: whether a release is to blame for them
-//! * `stalls`: requests that have not ended, and so have no route yet
+//! - [`history`]: the past results of each route
+//! - `streak`: consecutive failures
+//! - [`judgment`]: whether a release is to blame for a streak
+//! - `stalls`: requests that have not finished, and so have no route yet
 
 pub mod history;
 pub mod judgment;

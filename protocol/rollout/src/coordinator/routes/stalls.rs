@@ -1,18 +1,19 @@
-//! Requests that have waited for seconds. nginx logs them only when they end, and the last old server must not leave before that.
+//! Counts stalled requests, which have been waiting for a response for seconds.
+//!
+//! nginx logs a request only when it ends, and the last old server must not be updated before then.
 
 use std::collections::BTreeMap;
 
 use crate::coordinator::request_errors::history::{CounterId, HISTORY_SECONDS, Second};
 use baton_base::id::ReleaseId;
 
-/// Seconds for which a reading holds.
+/// Seconds for which a sample stays valid.
 const SAMPLE_TTL: u64 = 3;
 
-/// Waiting requests of one group.
 #[derive(Debug, Default)]
 pub struct StalledRequests {
     current: BTreeMap<CounterId, (Second, Option<ReleaseId>, u32)>,
-    /// Number in the whole group, in each second.
+    /// Stalled requests in the whole group, per second.
     totals: BTreeMap<Second, u32>,
 }
 
@@ -40,13 +41,16 @@ impl StalledRequests {
             .fold(0, u32::saturating_add)
     }
 
-    /// Returns the requests that wait for `release`, if they are far more than in the whole group before the second `from`, and else
-    /// 0. Long polls only move from one release to the other. `None` if no balancer tells.
+    /// Returns the number of requests that wait for `release`, if it is far higher than the group's
+    /// total before the second `from`, and otherwise 0. The total is the baseline because long
+    /// polls only move from one release to the other.
+    ///
+    /// Returns `None` if no balancer reports stalled requests.
     pub fn unusual_count(&self, release: ReleaseId, from: Second) -> Option<u32> {
         let mut earlier = Vec::from_iter(
             self.totals.range(..=from.max(*self.totals.keys().next()?)).map(|(_, count)| *count),
         );
-        // The median leaves out an earlier release that has hung.
+        // The median ignores an earlier release that hung.
         earlier.sort_unstable();
         let usual =
             earlier.get(earlier.len() / 2).max(self.totals.get(&from)).copied().unwrap_or_default();

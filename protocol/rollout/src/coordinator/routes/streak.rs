@@ -1,32 +1,32 @@
-//! Results of one route with one release, and the failures in a row with which they end.
+//! Results of one route on one release, and their streak: the latest consecutive seconds in which
+//! every request failed.
 
 use std::collections::VecDeque;
 
 use crate::coordinator::request_errors::history::Second;
 use baton_base::id::NodeId;
 
-/// Latest seconds with requests that are kept.
+/// How many of the latest seconds with requests are kept.
 const SAMPLES_MAX: usize = 24;
 
-/// Requests from which the totals are halved, so that they follow the recent past.
+/// The totals are halved above this many successes, so that they follow the recent past.
 const TOTAL_MAX: u32 = 400;
 
 /// Seconds for which a single failure may be the beginning of an outage.
 const OUTAGE_ONSET_SECONDS: u64 = 10;
 
-/// Numbers of requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::coordinator) struct RequestTally {
     pub(in crate::coordinator) served: u32,
     pub(in crate::coordinator) failed: u32,
 }
 
-/// Requests of one second. Failures come in clusters, so these are one piece of evidence.
+/// Requests of one second. Failures come in clusters, so they count as a single observation.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::coordinator) struct RouteSample {
     pub(in crate::coordinator) at: Second,
     pub(in crate::coordinator) tally: RequestTally,
-    /// Server of the last one.
+    /// Server of the last request.
     pub(in crate::coordinator) node: NodeId,
     /// Whether all failures were hangs.
     pub(in crate::coordinator) has_hung: bool,
@@ -53,8 +53,9 @@ impl RequestTally {
         f64::from(self.failed) / (f64::from(self.failed) + f64::from(self.served)).max(1.0)
     }
 
-    /// Returns the chance that the next `length` requests all fail, if each does so with a chance of at least `floor`. Each failure
-    /// makes the next one more likely, as the true share is unknown (the beta-binomial distribution with Jeffreys' prior).
+    /// Returns the chance that the next `length` requests all fail, if each does so with a chance
+    /// of at least `floor`. Each failure makes the next one more likely, as the true share is
+    /// unknown (the beta-binomial distribution with Jeffreys' prior).
     pub(in crate::coordinator) fn chance_of_streak(self, length: usize, floor: f64) -> f64 {
         let next = |more: usize| {
             let failed = f64::from(self.failed) + more as f64;
@@ -102,12 +103,13 @@ impl RouteRecord {
             || self.streak(first.saturating_sub(OUTAGE_ONSET_SECONDS)).next().is_some()
     }
 
-    /// Returns the seconds from `from` on, the latest first.
+    /// Returns the samples from the second `from` on, the latest first.
     pub(in crate::coordinator) fn since(&self, from: Second) -> impl Iterator<Item = &RouteSample> {
         self.samples.iter().rev().take_while(move |sample| sample.at >= from)
     }
 
-    /// Returns those of them that come after the last success.
+    /// Returns the samples from the second `from` on that follow the last success, the latest
+    /// first.
     pub(in crate::coordinator) fn streak(
         &self,
         from: Second,
@@ -122,7 +124,8 @@ impl RouteRecord {
             .fold(RequestTally::default(), RequestTally::plus)
     }
 
-    /// Returns the seconds without a failure that lie between two others. Only these rule out an outage of that length.
+    /// Counts the seconds without a failure between `first` and `last`. Only these rule out an
+    /// outage that spans the whole interval.
     pub(in crate::coordinator) fn successes_between(&self, first: Second, last: Second) -> usize {
         self.since(first + 1).filter(|sample| sample.at < last && sample.tally.failed == 0).count()
     }

@@ -1,4 +1,4 @@
-//! Routes on two servers, of which the second gets a new release after a minute.
+//! Tests of route judgments on two servers, of which the second gets a new release after a minute.
 
 use super::judgment::RouteComparison;
 use crate::agent::request_counts::RequestCount;
@@ -11,8 +11,9 @@ use baton_base::id::{NodeId, ReleaseId};
 
 const RELEASES: [ReleaseId; 2] = [ReleaseId([1; 32]), ReleaseId([2; 32])];
 
-/// Plays one request for a route in each second, beside ten that work. The new release serves `S`, fails `F`, refuses `R`, or lets `H`
-/// hang; small letters are those of the old one.
+/// Simulates one request per second for a route, beside ten requests that succeed. Each letter is
+/// the outcome on the new release: `S` served, `F` failed, `R` refused, `H` hung. Lowercase letters
+/// are outcomes on the old release.
 fn simulate(before: &str, outcomes: &str) -> RequestHistory {
     let mut history = RequestHistory::default();
     for (second, sign) in (0..).zip(format!("{before:.<60}{outcomes}").chars()) {

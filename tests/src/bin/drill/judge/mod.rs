@@ -1,4 +1,8 @@
-//! Judge of a drill, who compares what the users get with what baton says. `docs/testing.md` has the five rules.
+//! The judge of a drill compares what the users get with what baton reports. It checks the five
+//! rules in `docs/testing.md`.
+//!
+//! Requests may fail only in a grace period, which starts with a fault or a deliberately bad
+//! release and lasts until all is well again.
 
 mod recovery;
 
@@ -13,13 +17,16 @@ use crate::operator::{Facet, PageClaim};
 use crate::project::CLOSED_TEXT;
 use crate::users::{RequestPurpose, UserRequest, Users};
 
-/// Time for which a fifth of the requests may fail beside "All is well". The regular visit comes each minute, and looks twice.
+/// How long a fifth of the requests may fail while `baton status` says "All is well". baton's
+/// regular visit runs once a minute, and checks twice.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Time from the end of a fault or a command until all is well, with the fixes that the operator runs meanwhile.
+/// Time limit from the end of a fault or a command until all is well, including the fixes that the
+/// operator runs.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Time of requests that shows what the users get, and the time within which a new server gets one of them.
+/// How long requests are sampled to see what the users get, and the time within which a new server
+/// must get one of them.
 const SAMPLE_DURATION: Duration = Duration::from_secs(2);
 const FIRST_USER_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -54,10 +61,10 @@ pub struct Judge<'a> {
     site: &'a DrillEnvironment<'a>,
     users: Users,
     began: Instant,
-    /// Times in which requests may fail. The last one may be open.
+    /// Periods in which requests may fail. The last one may still be open.
     grace_periods: Mutex<Vec<(Instant, Option<Instant>)>>,
     claims: Mutex<BTreeMap<Facet, PageClaim>>,
-    /// Orders that machines had when they were deleted.
+    /// Shop orders that were stored on machines when they were deleted.
     deleted_orders: Mutex<BTreeSet<String>>,
 }
 
@@ -75,7 +82,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Notes the orders on a machine that is about to be deleted.
+    /// Records the shop orders on a machine that is about to be deleted, so that they do not count
+    /// as lost.
     pub fn record_deleted_orders(&self, name: &str) {
         self.deleted_orders.lock().unwrap().extend(self.orders_on(name));
     }
@@ -88,7 +96,8 @@ impl<'a> Judge<'a> {
             .collect()
     }
 
-    /// Notes what commands that ran at the same time have said. If two have changed one facet, either may have won.
+    /// Records the claims of commands that ran concurrently. If two changed the same facet, either
+    /// may have won, so neither claim is kept.
     pub fn record_claims(&self, changes: &[(Facet, Option<PageClaim>)]) {
         let mut claims = self.claims.lock().unwrap();
         claims.retain(|_, claim| !matches!(claim, PageClaim::Some(..)));
@@ -132,6 +141,7 @@ impl<'a> Judge<'a> {
         ))
     }
 
+    /// Checks the rule "served": no request fails outside a grace period.
     pub fn check_served(&self) -> JudgeResult {
         let (visits, grace_periods) =
             (self.users.since(self.began), self.grace_periods.lock().unwrap().clone());
@@ -147,6 +157,8 @@ impl<'a> Judge<'a> {
         )
     }
 
+    /// Checks the rule "kept": no secret or closed file is exposed, and no confirmed shop order is
+    /// lost.
     pub fn check_kept(&self) -> JudgeResult {
         if let Some(leak) = self.site.terminal.leak() {
             return Err(Violation(Rule::Kept, leak));
@@ -179,7 +191,7 @@ impl<'a> Judge<'a> {
         )
     }
 
-    /// Looks for values of variables in what baton has stored for people.
+    /// Checks that no value of a variable appears in baton's audit log, listings or journals.
     pub fn check_records(&self) -> JudgeResult {
         for args in [
             "audit",
@@ -200,13 +212,14 @@ impl<'a> Judge<'a> {
         self.check_kept()
     }
 
-    /// Returns the requests that have begun and ended in the next seconds.
+    /// Waits for `SAMPLE_DURATION`, and returns the requests that began and ended in that time.
     fn sample(&self) -> Vec<UserRequest> {
         let from = Instant::now();
         sleep(SAMPLE_DURATION);
         self.users.since(from).into_iter().filter(|visit| visit.began >= from).collect()
     }
 
+    /// Checks the rule "done": the pages that users get match baton's claims.
     pub fn check_done(&self) -> JudgeResult {
         let (from, visits, claims) =
             (Instant::now(), self.sample(), self.claims.lock().unwrap().clone());
@@ -247,17 +260,19 @@ impl<'a> Judge<'a> {
         Ok(())
     }
 
-    /// Asks `baton status`, and judges its verdict. Returns its text unless all is well.
+    /// Runs `baton status`, and checks that an "All is well" is true. Returns the output if it
+    /// reports a problem.
     pub fn check_status(&self) -> JudgeResult<Option<String>> {
         let status = self.site.query("baton status").text;
-        // Two servers have a problem that the drill leaves them with: no voter may fail.
+        // A mesh of two servers always has one problem, which the drill accepts: no voter may fail.
         let lacks_only_a_voter = status.contains("1 problem needs you\n")
             && status.contains("members  2, 2 connected")
             && status.contains("  of the voters, ");
         if !status.lines().any(|line| line.starts_with("All is well")) && !lacks_only_a_voter {
             return Ok(Some(status));
         }
-        // A server that the operator has left drained is no problem for baton, and must return all the same.
+        // baton does not count a drained server as a problem, but the server must still return to
+        // service.
         if status.contains("when the work is over: ") {
             return Ok(Some(status));
         }
@@ -286,13 +301,13 @@ impl<'a> Judge<'a> {
         Ok(None)
     }
 
-    /// Returns whether the users get the shop now.
+    /// Returns whether all sampled requests succeed.
     fn are_users_served(&self) -> bool {
         let visits = self.sample();
         !visits.is_empty() && !visits.iter().any(UserRequest::has_failed)
     }
 
-    /// Waits until the users get the shop, and ends the excuse for failed requests.
+    /// Waits until all requests succeed, and ends the grace period.
     pub fn await_users(&self) -> JudgeResult {
         while !self.are_users_served() {
             if self.began.elapsed() > RECOVERY_TIMEOUT {
@@ -309,7 +324,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Waits until baton names a problem, or the users do not notice the fault.
+    /// Waits until baton reports a problem, or until the fault does not affect the users.
     pub fn await_diagnosis(&self) -> JudgeResult {
         let began = Instant::now();
         while !self.are_users_served() && began.elapsed() < RECOVERY_TIMEOUT {

@@ -1,4 +1,4 @@
-//! Way back to "All is well", by the fixes that baton prints.
+//! Brings the mesh back to "All is well" by running the fixes that baton suggests.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
@@ -12,11 +12,12 @@ use crate::project::{FATAL_COLOR, is_bad};
 use crate::terminal::interrupt_after;
 use crate::users::UserRequest;
 
-/// Time for which a problem may end by itself, before the operator runs the next fix.
+/// Time that a problem gets to resolve itself before the operator runs the next fix.
 const FIX_DELAY: Duration = Duration::from_secs(12);
 
 impl Judge<'_> {
-    /// Follows baton's advice until all is well, no rollout is under way, and the users agree.
+    /// Follows baton's advice until all is well, no rollout is in progress, and the users' requests
+    /// succeed.
     pub fn settle(&self) -> JudgeResult {
         let (began, mut last_fix, mut tried, mut noted) =
             (Instant::now(), Instant::now(), BTreeSet::new(), String::new());
@@ -59,7 +60,8 @@ impl Judge<'_> {
         }
     }
 
-    /// Returns whether no rollout is under way and the users are content. Ends the excuse for failed requests then.
+    /// Returns whether no rollout is in progress and all requests succeed. If so, it ends the grace
+    /// period, unless the release or the variable is a bad one.
     fn is_at_rest(&self) -> JudgeResult<bool> {
         let status = self.site.json("status");
         let group = &status["groups"][0];
@@ -97,7 +99,8 @@ impl Judge<'_> {
         Ok(true)
     }
 
-    /// Runs the first command of the advice that has not run yet, and returns whether there was one.
+    /// Runs the first command of the advice that has not run yet, and returns whether there was
+    /// one.
     fn run_next_fix(&self, problems: &str, tried: &mut BTreeSet<String>) -> bool {
         let commands = |text: &str| {
             advice::suggested_commands(&text.replace("upgrade FILE", &format!("upgrade {PACKAGE}")))
@@ -129,7 +132,7 @@ impl Judge<'_> {
                 .filter(|(word, _)| fix.contains(word))
                 .map(|(_, facet)| (facet, None)),
         ));
-        // At a terminal, with a yes to each question.
+        // Run at a terminal, and confirm the prompt.
         self.site.terminal.run_and_record(
             self.site.laptop(),
             &format!("echo y | TERM=dumb script -qec \"{fix}\" /dev/null"),

@@ -31,7 +31,7 @@ const RAISE_TO_LEVEL_5: ClusterCommand =
     ClusterCommand::RaiseLevel(LevelRaise { level: Level::FIFTH, person: None });
 
 impl TestCluster {
-    /// Returns a mesh of the fifth level whose first server is in `staging`, too.
+    /// Returns a cluster at level 5 whose first server is also in the group `staging`.
     fn with_staging() -> (Self, GroupName) {
         let (mut mesh, staging) = (Self::with_definition(), "staging".parse().unwrap());
         mesh.submit_ok(1, RAISE_TO_LEVEL_5);
@@ -79,7 +79,8 @@ impl TestCluster {
         Header { build, ..self.cluster.releases()[&self.new_release].header.clone() }
     }
 
-    /// Returns whether a server would take a release instead of building for a group.
+    /// Returns whether `server` would reuse the release with `header` instead of building for
+    /// `group`.
     fn reuses(&self, server: u8, group: &GroupName, sources: u8, header: &Header) -> bool {
         let earlier = [EarlierBuild {
             is_revoked: false,

@@ -1,4 +1,5 @@
-//! Own lines, the new servers that wait for them, and what goes with a removed group.
+//! Tests of config snippets, of new servers that wait for them, and of the releases of a removed
+//! group.
 
 use super::*;
 use crate::cluster::settings::consistency::{Consistency, ConsistencyReport, Inconsistency};

@@ -1,4 +1,4 @@
-//! When a rollout counts as blocked, and what it then names.
+//! Tests of when a rollout counts as blocked, and of the reason that it reports.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Stages in which a release gets a share of the users.
+//! Tests of canary stages, in which a release gets a share of the traffic.
 
 use super::*;
 use crate::cluster::canary::Weight;

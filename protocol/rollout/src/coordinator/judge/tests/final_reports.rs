@@ -1,4 +1,5 @@
-//! The end of a rollout records from the servers' reports whether the release is one of files.
+//! Tests that the end of a rollout records, from the servers' final reports, whether the release
+//! only switches files.
 
 use super::{TERM, TestLeader};
 use crate::agent::report::{ServiceCondition, ServiceReport};
@@ -11,7 +12,8 @@ use crate::coordinator::{Coordinator, Input};
 use baton_base::id::NodeId;
 
 impl TestLeader {
-    /// Returns a group of three whose last server has just switched to a release of files, and that server.
+    /// Returns a group of three whose last server has just switched to a files-only release, and
+    /// that server.
     fn before_the_end() -> (Self, NodeId) {
         let mut leader = Self::new(3, "1");
         leader.mesh.raise_level();

@@ -1,4 +1,4 @@
-//! Gates between two stages of a rollout.
+//! Tests of the gates between two stages of a rollout.
 
 use super::*;
 use crate::agent::gates::{GateReading, GateReadings, GateResult};

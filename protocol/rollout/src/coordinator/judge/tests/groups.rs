@@ -1,4 +1,4 @@
-//! Several groups on the same servers, and the end of a group.
+//! Tests of several groups on the same servers, of removing a group, and of changing its service.
 
 use super::*;
 use crate::agent::desired_state::DesiredState;
@@ -18,7 +18,8 @@ fn join_staging() -> ClusterCommand {
     }
 }
 
-/// Returns two servers at the fourth level that are in `web`, whose rollout is under way, and in `staging`.
+/// Returns two servers at the fourth level that are in `web`, whose rollout is under way, and in
+/// `staging`.
 fn with_staging() -> TestLeader {
     let mut leader = TestLeader::new(2, "1");
     leader.mesh.raise_level();
@@ -35,7 +36,7 @@ fn with_staging() -> TestLeader {
 }
 
 impl TestLeader {
-    /// Lets each holder of a permit for `web` arrive, until the rollout has had time to end.
+    /// Completes the update of each holder in `web`, until the rollout has had time to end.
     fn roll_out_web(&mut self) {
         for _ in 0..4 {
             self.advance(2);
@@ -149,7 +150,8 @@ fn group_changes_its_service_on_command_and_can_roll_back() {
     assert_eq!(mesh.cluster.groups()[&group].service, "web".parse().ok());
 }
 
-/// Returns a group that has completed v1 and v2 of `web` and now takes `chat`, with a release v2 of that.
+/// Returns a group that has completed v1 and v2 of `web` and is set to the service `chat`, and a
+/// release v2 of `chat`.
 fn set_to_chat() -> (TestCluster, ReleaseId) {
     let mut mesh = TestCluster::new(2, "1");
     mesh.raise_level();

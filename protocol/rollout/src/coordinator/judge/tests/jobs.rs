@@ -1,4 +1,4 @@
-//! Runs of a job that is due each minute, as the leader decides them.
+//! Tests of how the leader schedules a job that is due every minute.
 
 use super::*;
 use crate::cluster::job::{JobCommand, OpenRun, RunId, RunReport};
@@ -30,7 +30,6 @@ impl JobFixture {
         Self { leader, observer }
     }
 
-    /// Lets the wall clock run up to a second.
     fn advance_to(&mut self, second: u64) {
         while self.leader.mesh.now.0 < second {
             self.leader.mesh.now.0 += 1;

@@ -1,4 +1,4 @@
-//! Decisions about a group in which one server has all users.
+//! Tests of a group in which one server has all the traffic.
 
 use super::*;
 use crate::agent::report::FailureExtent;

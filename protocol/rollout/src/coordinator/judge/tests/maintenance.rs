@@ -1,4 +1,4 @@
-//! Maintenance and upgrades of baton, beside a rollout.
+//! Tests of maintenance and of upgrades of baton during a rollout.
 
 use super::*;
 use crate::cluster::maintenance::WorkState;

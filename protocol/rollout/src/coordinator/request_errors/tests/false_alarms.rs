@@ -1,4 +1,5 @@
-//! The comparison alone, in rollouts of good releases whose requests fail for other causes.
+//! Measures the false alarm rate of the comparison, in simulated rollouts of good releases whose
+//! requests fail for other reasons.
 
 use core::ops::Range;
 
@@ -7,17 +8,19 @@ use crate::agent::routes::{RequestOutcome, RouteCount};
 use crate::cluster::control_server::CONTROLS_MAX;
 use baton_base::rng::Rng;
 
-/// Seconds before the rollout; for which a server is drained, and then proven.
+/// Seconds before the rollout, seconds to drain a server, and seconds to prove it ready.
 const BASELINE_SECONDS: u64 = 60;
 const DRAIN_SECONDS: u64 = 2;
 const PROOF_SECONDS: u64 = 10;
 
-/// Users of one rollout, and the causes of their failed requests. Shares are in thousandths.
+/// The traffic during one rollout, and the causes of its failed requests. Shares are in
+/// thousandths.
 struct TrafficScenario {
     servers: u8,
     /// Requests in ten seconds.
     rate: u64,
-    /// Whether requests come at a steady pace and go to the servers in turn. Otherwise both are random.
+    /// Whether requests come at a steady pace and go to the servers in turn. Otherwise both are
+    /// random.
     is_round_robin: bool,
     base_failure_share: u64,
     bad_server: Option<(u8, u64)>,
@@ -82,7 +85,8 @@ impl TrafficScenario {
         }
     }
 
-    /// Returns `total` requests of one server in a second. `rise` is the share that fails for the release.
+    /// Returns `total` requests of one server in a second. `rise` is the share that fails because
+    /// of the release.
     fn requests(
         &self,
         rng: &mut Rng,
@@ -110,11 +114,13 @@ impl TrafficScenario {
     }
 }
 
-/// Routes of a site, each with the share in thousandths that it fails by itself. The first ones get most requests.
+/// Routes of a site, each with its own failure rate in thousandths. The first routes get most
+/// requests.
 struct Routes(Vec<(RouteCount, u64)>);
 
 impl Routes {
-    /// Draws routes of which none, a fiftieth or a tenth fail up to half of their requests.
+    /// Generates routes of which 0 %, 2 % or 10 % are flaky. A flaky route fails up to half of its
+    /// requests.
     fn random(rng: &mut Rng, number: u64) -> Self {
         let flaky = *rng.pick(&[0, 20, 100]).unwrap();
         let route = |number| {
@@ -169,12 +175,12 @@ enum Fault {
     OneRoute,
 }
 
-/// Rolls out a release, one server after the other, and returns what the guard makes of it.
+/// Rolls out a release one server at a time, and returns what the error guard decides.
 fn roll_out(seed: u64, routes: u64, fault: Fault) -> RolloutResult {
     let (mut rng, mut route_rng) = (Rng::new(seed), Rng::new(!seed));
     let (scenario, mut history) = (TrafficScenario::random(&mut rng), RequestHistory::default());
     let mut routes = Routes::random(&mut route_rng, routes);
-    // Each server has its release, and the second in which it began to go there.
+    // The release of each server, and the second in which its update began.
     let mut servers = vec![(OLD, None); scenario.servers.into()];
     let (mut moving, mut before, mut hold, mut turn, mut controls) =
         (None, None, HoldTimers::default(), 0, 0);
