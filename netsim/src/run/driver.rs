@@ -1,4 +1,4 @@
-//! `Director` leads a run through its stages: the mesh is founded, a first release is installed,
+//! `RunDriver` leads a run through its stages: the mesh is founded, a first release is installed,
 //! further releases are rolled out under faults, and then everything must settle. Each stage has a
 //! time limit, which checks liveness.
 

@@ -1,8 +1,8 @@
 //! Runs one seed or scenario, from the founding of its mesh to the required final state.
 //!
 //! - `seed`: entry point and options
-//! - `stages`: leads a run through its stages
-//! - `story`: scenario files
+//! - `driver`: leads a run through its stages
+//! - `scenario`: scenario files
 //! - `shape`, `mesh`: the parameters of a mesh, and its keys, tokens and releases
 //! - `operators`, `requests`, `maintenance`: simulated admins, their requests, and their work on
 //!   servers

@@ -65,6 +65,7 @@ macro_rules! kinds {
         /// Kind of a problem.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+        #[cfg_attr(feature = "schemas", schemars(rename = "FindingKind"))]
         #[serde(rename_all = "kebab-case")]
         pub enum ProblemKind { $($(#[$attribute])* $name),* }
 

@@ -89,7 +89,7 @@ impl<Input, Answer> ApiRoute<Input, Answer> {
     }
 }
 
-/// Makes a function with the [`Route`] and a method of the client from each line.
+/// Makes a function with the [`ApiRoute`] and a method of the client from each line.
 macro_rules! routes {
     ($($summary:literal $method:ident $path:literal $name:ident($($part:ident),*) $(with $input:ident)? -> $answer:ty;)*) => {
         $(

@@ -8,7 +8,7 @@
 //! - [`commands`] starts and controls the rollout, and [`wait`] waits for its end.
 //! - `checks` finds what would fail in a release. `omissions` warns of files that the service will
 //!   not see.
-//! - `turn` waits for other builds, `queue` waits for other rollouts, and `repetition` recognizes a
+//! - `release_lock` waits for other builds, `queue` waits for other rollouts, and `repeated_command` recognizes a
 //!   repeated command.
 //! - [`build`] runs the `[build]` of a source. [`job`] runs it on the right server, in a process
 //!   that outlives the command.

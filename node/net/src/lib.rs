@@ -5,7 +5,7 @@
 //! frames. Separate tasks read and write the streams, outside the event loop that drives libp2p.
 //!
 //! - `behaviour`: negotiates with libp2p whether a connection is for control or bulk data
-//! - `task`: the event loop
+//! - `event_loop`: the event loop
 //! - `pairs`: decides which connections between two nodes are kept
 //! - `transport`: sets up a connection from the layers `socket`, `tls` and `single_stream`
 //! - `stream`: reads and writes frames

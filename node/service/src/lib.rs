@@ -4,7 +4,7 @@
 //! - `instance`: the task that executes the node's actions for one slot; `launch`: how to run a
 //!   release
 //! - `supervisor`: process supervision, by [`systemd`] or by a [`shim`]
-//! - [`directory`]: the path at which other programs see the release; `preparation`, `writable`:
+//! - [`directory`]: the path at which other programs see the release; `provisioning`, `writable`:
 //!   the user and the paths that a release needs
 //! - [`adopted`]: services that ran before baton; [`container`]: releases that are images
 //! - [`probe`]: readiness probes; [`visit`]: checks of a service's pages; [`drain`]: its open
@@ -13,12 +13,12 @@
 //!   group is removed
 //! - `hooks`, `tasks`, [`environment`]: commands that run beside the service; `command`: runs a
 //!   short command to completion
-//! - [`agent_check`], `askers`, `check_request`, `http_check`: health checks that load balancers
+//! - [`agent_check`], `check_history`, `check_request`, `http_check`: health checks that load balancers
 //!   send
-//! - `variables`: env files; `fitness`, [`requirements`]: preflight checks; [`settings_support`]:
+//! - `env_files`: env files; `preflight`, [`requirements`]: preflight checks; [`settings_support`]:
 //!   group settings that have no effect here
-//! - [`shared_storage`]: whether uploaded files are on shared storage; `proxies`: trusted proxies
-//! - `settings`: configuration changes; [`secrets`]: redaction
+//! - [`shared_storage`]: whether uploaded files are on shared storage; `trusted_proxies`: trusted proxies
+//! - `settings_hashes`: configuration changes; [`secrets`]: redaction
 //! - [`logs`], [`output`]: the output of a service; [`excerpt`]: the lines that explain a failure
 
 pub mod adopted;

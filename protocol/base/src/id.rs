@@ -115,7 +115,7 @@ name!(/// Name of a gate: a check that a release must pass.
     GateName);
 name!(/// Name of a signing key.
     KeyName);
-name!(/// Version of a release, as people write it.
+name!(/// Version of a release, as users write it.
     Version);
 
 impl Version {
@@ -258,22 +258,22 @@ macro_rules! number {
 
 number!(/// Revision of a group's settings: the index of its entry in the log. 0 stands for no settings.
     RevisionId);
-number!(/// The place of an entry in the log; the first is 1.
+number!(/// Position of an entry in the log; the first is 1.
     LogIndex);
 number!(/// A voter of the consensus. From a counter in the log: never given to a second node or disk.
     VoterId);
-number!(/// Incarnation of a node: the number of its daemon's starts in the upper half and a random number below,
-    /// so that two daemons that start on copies of one disk differ.
+number!(/// One run of a node's daemon. The upper 32 bits count the starts. The lower ones are
+    /// random, so that two daemons that start on copies of one disk differ.
     Incarnation);
 number!(/// Generation of a group's rollout state. A new rollout names the generation that its author saw.
     Generation);
-number!(/// A release's place among the releases of its service. A rollout forward needs a higher one.
+number!(/// Position of a release among the releases of its service. A rollout forward needs a higher one.
     Sequence);
-number!(/// Number of a request to begin. It only grows within an incarnation of the node.
+number!(/// Number of a node's request to begin a permit. It only grows within an incarnation of the node.
     Nonce);
 number!(/// Term of the log. Each term has at most one leader.
     Term);
-number!(/// Number of a person's request while it waits for its answer.
+number!(/// Number of a user's request while it waits for its response.
     RequestId);
 
 /// Identifies one boot of a machine: the random number that its kernel generates for each boot.

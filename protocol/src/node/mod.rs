@@ -13,19 +13,19 @@
 //!
 //! - [`event`] defines the inputs and outputs, and `wiring` routes them between the machines.
 //! - `start` creates a node, and `stored` loads its state from disk.
-//! - `admission` joins the mesh, `registration` announces the member's details, and `whereabouts`
+//! - `admission` joins the mesh, `registration` announces the member's details, and `addresses`
 //!   handles address changes and cloned nodes.
 //! - `connections` and [`sessions`] track which peers are connected and trusted, and `messages`
 //!   dispatches what they send.
 //! - `operations` handles user requests, `proposals` submits commands to the log, and [`requests`]
 //!   retries them.
-//! - `outside_orders` handles commands that were signed outside the mesh.
+//! - `external_commands` handles commands that were signed outside the mesh.
 //! - `updates` passes changes of the cluster state to the machines.
 //! - `levels` tracks the protocol level of the peers, and raises the level of the mesh.
 //! - `portions` transfers chunks before their release is announced.
 //! - `removals` cuts off removed servers at once, and `takeover` recovers from the loss of most
 //!   voters.
-//! - `leadership` tracks the leader, `own_voter` runs this node's voter, and `voters` decides whose
+//! - `leadership` tracks the leader, `local_voter` runs this node's voter, and `voters` decides whose
 //!   log entries to trust.
 //! - `relay` spreads the log through a large mesh.
 

@@ -1,5 +1,5 @@
 //! Golden encodings of all messages between nodes, except for voter messages, which are tested in
-//! `consensus`, and commands, which are tested in `fleet`.
+//! `consensus`, and commands, which are tested in `cluster`.
 
 use std::collections::BTreeSet;
 
@@ -228,7 +228,7 @@ fn wire_encoding_matches_the_golden_file() {
     crate::golden::assert_matches("wire.txt", include_str!("../../golden/wire.txt"), &encoded);
 }
 
-/// The tests of `consensus` and `fleet` write these frames without knowing [`Message`].
+/// The tests of `consensus` and `cluster` write these frames without knowing [`Message`].
 #[test]
 fn frames_of_voters_and_visits_are_messages() {
     let decoded = |line: &str| {

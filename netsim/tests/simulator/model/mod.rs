@@ -10,7 +10,7 @@
 //! - `state`: types of the model
 //! - `founding`: initial mesh
 //! - `log`: results of logs
-//! - `moves`: possible actions, and the properties that must hold
+//! - `transitions`: possible actions, and the properties that must hold
 
 mod founding;
 mod log;

@@ -4,13 +4,13 @@
 //! The output of a build is untrusted. Root reads it next, and must not follow a link that leads
 //! out of it.
 //!
-//! - `sources` hashes the files before the build. `earlier` reuses the files of another release
+//! - `sources` hashes the files before the build. `reuse` reuses the files of another release
 //!   instead of building.
 //! - `command` and `image` are the two kinds of builds. `layers` removes image layers that are no
 //!   longer needed.
-//! - `needs` checks the servers' requirements beforehand. `runtime` installs the tools of
+//! - `requirements` checks the servers' requirements beforehand. `runtime` installs the tools of
 //!   `[runtime]`.
-//! - `install` installs runtimes and dependencies, and `installed` caches the result for later
+//! - `install` installs runtimes and dependencies, and `install_cache` caches the result for later
 //!   builds.
 //! - `compiler_caches` preserves the caches that compilers write into the source tree.
 //!   `cache_limit` bounds all caches, and `clean_home` hides them from a clean build.

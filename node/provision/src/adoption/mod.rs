@@ -1,10 +1,10 @@
 //! Adoption: baton takes over a service that already runs under systemd or in a container, without
 //! a restart. [`unadopt`] reverses it.
 //!
-//! - `service` inspects a systemd unit and its processes. `kept` finds the files that belong to the
+//! - `service` inspects a systemd unit and its processes. `persist_paths` finds the files that belong to the
 //!   server and not to a release.
-//! - `container` and `inspected` inspect a container.
-//! - `subject` is the common interface to both.
+//! - `container` and `container_inspect` inspect a container.
+//! - `target` is the common interface to both.
 
 mod container;
 mod container_inspect;

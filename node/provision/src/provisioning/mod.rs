@@ -4,7 +4,7 @@
 //! All of this gives power over the machine. So only a command that runs as root does it, after an
 //! admin has seen the [`ProvisioningPlan`], and never the daemon.
 //!
-//! - `request` describes the desired state, `change` is one step towards it, and `turn` lets one
+//! - `request` describes the desired state, `change` is one step towards it, and `lock` lets one
 //!   command run at a time.
 //! - `kind` plans a container engine or a site.
 //! - [`server_template`] plans a copy of another server's setup.

@@ -3,7 +3,7 @@
 //!
 //! - [`Container`]: the options that a release runs with
 //! - `volumes`: paths that outlive a release
-//! - `handover`: fills a new volume from the running container
+//! - `volume_migration`: fills a new volume from the running container
 //! - `inspection`: what the engine reports about a container
 //! - `layer`: files that a container wrote outside its volumes
 //! - [`stray`]: finds the databases among those files, for a plan

@@ -21,13 +21,13 @@
 //!
 //! baton deletes a file only if a record lists it and it is unchanged, and never crosses a mount.
 //!
-//! - Switching: `switch`, `obstacles`
+//! - Switching: `switch`, `blockers`
 //! - Building a view: `view`, `copy`, `draft`
-//! - Cleaning up and verifying views: `record`, `sweep`, `scrub`
-//! - Linking the directory to a view: `whole`, `entries`, `former`
-//! - Files that are not part of a release: `home`, [`persist`], [`database`], `writable`
+//! - Cleaning up and verifying views: `record`, `cleanup`, `scrub`
+//! - Linking the directory to a view: `whole_link`, `entry_links`, `previous_view`
+//! - Files that are not part of a release: `user_data`, [`persist`], [`database`], `writable`
 //! - Going back to a plain directory: `adopted`, `removal`
-//! - File operations as root that other users cannot redirect: `anchor`, `site`, `step`
+//! - File operations as root that other users cannot redirect: `dir_ops`, `locked`, `fs_step`
 //! - Messages for the admin: `notes`
 
 mod adopted;

@@ -1,7 +1,7 @@
 //! Parses and lints the env files of a service: `env_file`, and the output of `env_command`.
 //!
-//! - `entries`: systemd's syntax
-//! - `oddities`: lines that will not be read as their author probably intended
+//! - `parser`: systemd's syntax
+//! - `lint`: lines that will not be read as their author probably intended
 //! - `dotenv`: the files that `baton env import` reads
 
 pub mod dotenv;

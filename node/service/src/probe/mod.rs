@@ -1,6 +1,6 @@
 //! Readiness probes: sends one request to a service, and explains why it failed.
 //!
-//! - `http`: HTTP probes; `tls`: their handshake; `page`: the message in an error page
+//! - `http`: HTTP probes; `tls`: their handshake; `error_page`: the message in an error page
 //! - `grpc`: the standard gRPC health service
 //! - `domain`: a retry with the site's domain as the host
 

@@ -1,4 +1,4 @@
-//! Detects a project's framework by applying the rules in `frameworks/`. See `knowledge` for their
+//! Detects a project's framework by applying the rules in `frameworks/`. See `catalog` for their
 //! format, and for what a fact is.
 
 use std::collections::BTreeMap;

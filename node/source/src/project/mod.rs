@@ -3,13 +3,13 @@
 //! A proposal draws on two things: the framework that baton detects, and what the project declares
 //! for other tools, such as a Procfile or a Compose file. Declarations take precedence.
 //!
-//! - Inputs: `files` (file access), `declared` (files of other tools), `image` (Dockerfiles),
+//! - Inputs: `files` (file access), `declarations` (files of other tools), `image` (Dockerfiles),
 //!   `dependencies`, `versions` (of runtimes), `workspace` (monorepos)
-//! - Framework detection: `frameworks/` has the rules, `knowledge` their schema, and `recognition`
+//! - Framework detection: `frameworks/` has the rules, `catalog` their schema, and `detection`
 //!   applies them
-//! - Refinements: `preference` and `web` (declared commands), `data` (persistent directories),
-//!   `needs` (checks for any framework), `closed` (`.htaccess` rules)
-//! - Outputs: `proposal` (the file), `findings` (notes for the user), [`setup`] (the commands that
+//! - Refinements: `overrides` and `web_command` (declared commands), `data` (persistent directories),
+//!   `requirements` (checks for any framework), `closed_paths` (`.htaccess` rules)
+//! - Outputs: `proposal` (the file), `notes` (notes for the user), [`setup`] (the commands that
 //!   create the group)
 
 mod catalog;

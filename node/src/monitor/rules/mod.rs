@@ -2,7 +2,7 @@
 //! server.
 //!
 //! A rule is a function from [`Observations`] to problems. Each submodule holds the rules for one
-//! subject. `remarks` adds the notices that are not problems, and `examination` applies the rules
+//! subject. `notices` adds the notices that are not problems, and `doctor` applies the rules
 //! to fresh data for `baton doctor`.
 
 mod balancer;

@@ -284,7 +284,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn noise_is_an_error(grant: Vec<u8>, by_root: Vec<u8>, by_token: Vec<u8>, node: [u8; 32], mesh: [u8; 32]) {
+        fn random_input_is_rejected(grant: Vec<u8>, by_root: Vec<u8>, by_token: Vec<u8>, node: [u8; 32], mesh: [u8; 32]) {
             let (by_root, by_token) = (Signature(by_root), Signature(by_token));
             let cert = NodeCertificate { grant, by_root, node: NodeId(node), role: MemberRole::Member, by_token };
             prop_assert!(verify(MeshId(mesh), &cert).is_err());

@@ -530,7 +530,7 @@ mod tests {
         }
 
         #[test]
-        fn noise_is_an_error(text: String, bytes: Vec<u8>) {
+        fn random_input_is_rejected(text: String, bytes: Vec<u8>) {
             prop_assert!(text.parse::<Signer>().is_err());
             prop_assert!(armor::encode(PREFIX, bytes).parse::<Signer>().is_err());
         }

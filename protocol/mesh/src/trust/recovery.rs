@@ -117,7 +117,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_key_comes_back(seed: [u8; 32]) {
+        fn every_key_round_trips(seed: [u8; 32]) {
             let key = SecretKey::from_seed(seed);
             prop_assert_eq!(from_text(&to_text(&key)).unwrap().seed(), seed);
         }
@@ -132,7 +132,7 @@ mod tests {
         }
 
         #[test]
-        fn noise_is_an_error(text: String) {
+        fn random_input_is_rejected(text: String) {
             prop_assert!(from_text(&text).is_err());
         }
     }

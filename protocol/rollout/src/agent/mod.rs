@@ -12,7 +12,7 @@
 //!   after a boot.
 //! - Leader: [`desired_state`] is what the log asks of this node, and [`report`] is the node's
 //!   health report.
-//! - Other work: [`maintenance`] and [`task`], which share the handshake in `begin`; [`jobs`],
+//! - Other work: [`maintenance`] and [`task`], which share the handshake in `handshake`; [`jobs`],
 //!   [`removed_groups`] and [`worker_limits`].
 //! - Load balancers: their state ([`balancer`]), request counts ([`request_counts`], [`routes`]),
 //!   server list ([`server_list`], [`address_choice`]), configuration warnings ([`config_warning`])

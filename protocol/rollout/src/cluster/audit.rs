@@ -117,7 +117,7 @@ pub(super) fn describe_before(
 }
 
 /// Returns the admin's name and a description of the command. Returns `None` for routine commands,
-/// such as those about permits, which each node's own log shows. Call this after `fleet` has
+/// such as those about permits, which each node's own log shows. Call this after `cluster` has
 /// applied or rejected the command.
 pub(super) fn describe(
     cluster: &ClusterState,

@@ -9,7 +9,7 @@
 //! - manage the voters ([`voters`])
 //!
 //! A permit lets one server, its holder, go out of service. Every decision is proposed to the log,
-//! where `fleet` checks it again. A new leader has no reports, so it grants nothing until they
+//! where `cluster` checks it again. A new leader has no reports, so it grants nothing until they
 //! arrive.
 //!
 //! [`Coordinator::handle`] takes the current cluster state as an argument. Otherwise the interface

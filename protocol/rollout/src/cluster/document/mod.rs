@@ -3,9 +3,9 @@
 //!
 //! - [`policy`] and [`site`]: its tables; [`values`]: parsing of their values; `text`: TOML and
 //!   diffs
-//! - [`replacement`]: the command that replaces a document; `check`: its validation; `lowering`:
+//! - [`replacement`]: the command that replaces a document; `validation`: its validation; `legacy_commands`:
 //!   the equivalent commands for a mesh below level 6
-//! - [`preview`]: the effect of a change on the servers; [`ports`] and `leaving`: changes that
+//! - [`preview`]: the effect of a change on the servers; [`ports`] and `server_removal`: changes that
 //!   reach a server only under a permit
 
 mod legacy_commands;

@@ -8,7 +8,7 @@
 //! - `rolling`, `canary`, `blue_green`: the strategies
 //! - `rollback`: rollbacks
 //! - `progress`: state that is kept between judgments
-//! - `starts`, `pace`: how long servers take to get ready, and how long the rest will take
+//! - `start_times`, `pace`: how long servers take to get ready, and how long the rest will take
 //! - `budget`: whether the caps let one more member go out of service
 //! - `blocker`: why a rollout does not move
 //! - `tasks`: which server runs the next task of the release

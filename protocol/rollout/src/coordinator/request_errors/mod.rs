@@ -4,9 +4,9 @@
 //! - [`history`]: the requests of each instance in the last minutes
 //! - [`timeline`]: the requests of each release in the last rollout
 //! - [`baseline`]: the baseline against which a release is compared
-//! - [`statistics`], `few`: tests of whether one failure rate is clearly worse than another
+//! - [`statistics`], `exact_test`: tests of whether one failure rate is clearly worse than another
 //! - [`symptom`]: what counts as a failure besides a 5xx status
-//! - `excuses`: error responses that do not count as failures
+//! - `exemptions`: error responses that do not count as failures
 //! - [`comparison`]: which requests are compared
 //! - [`hold`]: how long a rollout waits for more requests
 
