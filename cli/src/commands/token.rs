@@ -9,6 +9,7 @@ use baton_api::view::{TokenView, format_local_time};
 use baton_api::wall_clock::unix_time;
 use baton_base::id::GroupName;
 use baton_mesh::membership::NodeAddress;
+use baton_mesh::trust::token::TOKEN_LIFETIME;
 use baton_provision::admission::token::{self, JoinTokenOptions};
 use serde::Serialize;
 use serde_json::json;
@@ -57,7 +58,7 @@ struct TokenOptions {
     #[arg(long, default_value_t = 1)]
     uses: u32,
     /// How long the token is valid.
-    #[arg(long, default_value = "1h", value_parser = parse_duration)]
+    #[arg(long, default_value = format!("{}h", TOKEN_LIFETIME.as_secs() / 3600), value_parser = parse_duration)]
     ttl: Duration,
     /// Admit only witnesses: voters that run no service.
     #[arg(long)]

@@ -17,8 +17,8 @@ use baton_api::exit::{CommandError, Exit};
 use baton_api::request::{MaintenanceRequest, WorkReport};
 use baton_base::id::{MaintenanceId, NodeName};
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
+use baton_rollout::cluster::cap::CapError;
 use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
-use baton_rollout::cluster::policy::CapError;
 use baton_rollout::legacy_text::UPGRADE;
 
 /// How long to wait for the leader to get a health report from after the maintenance. The permit

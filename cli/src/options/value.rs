@@ -9,6 +9,10 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::de::DeserializeOwned;
 use serde::de::value::{Error, StringDeserializer};
 
+/// How long a command waits for a rollout or a permit if it has no `--timeout`. That option has
+/// the same default.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
+
 /// Parses a duration such as 500ms, 10s, 5m or 1h.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     duration::parse(text).map_err(|error| error.to_string())

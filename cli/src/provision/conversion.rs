@@ -16,10 +16,8 @@ use crate::maintenance::MaintenanceWork;
 use crate::maintenance::permit::{report_with_retry, resume_or_take_permit};
 use crate::maintenance::wait::{MaintenanceGoal, WaitOutcome, wait};
 use crate::options::global::GlobalOptions;
+use crate::options::value::WAIT_TIMEOUT;
 use crate::terminal::signals::Signals;
-
-/// The same default as in `baton guard`.
-const PERMIT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Time for the daemon and the balancers, on top of the readiness deadline and the group's
 /// `min_healthy`.
@@ -63,7 +61,7 @@ pub async fn convert_local(
                 &mut signals,
                 &server,
                 MaintenanceWork::Described(work_description(group)),
-                PERMIT_TIMEOUT,
+                WAIT_TIMEOUT,
             )
             .await?
         }

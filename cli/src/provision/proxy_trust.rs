@@ -14,6 +14,7 @@ use baton_rollout::cluster::trusted_proxies::ProxyRestart;
 use tokio::time::sleep;
 
 use crate::options::global::GlobalOptions;
+use crate::options::value::WAIT_TIMEOUT;
 use crate::provision::settings::{POLL_INTERVAL, fetch_group};
 use crate::terminal::output::eprint_line;
 
@@ -23,9 +24,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for a blocker to clear by itself. A new balancer needs time to see the servers.
 const BLOCKER_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The same default as in `baton restart`.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Restarts the services that do not trust every balancer, if the restart has no other effect.
 /// Returns the line to print. `has_new_balancer` means that the command has just added a balancer,
@@ -63,8 +61,7 @@ pub async fn restart_if_needed(
     let rollout = globals.client().restart(&group, &request).await?.rollout;
     // A server reports its new settings only after its permit has closed.
     let trusts = |view: &GroupView| view.front.proxy_restart.is_none();
-    if wait_silently(&globals.client_context(), group, rollout, RESTART_TIMEOUT).await?
-        == Exit::Done
+    if wait_silently(&globals.client_context(), group, rollout, WAIT_TIMEOUT).await? == Exit::Done
         && trusts(&await_view(globals, group, trusts).await?)
     {
         return Ok(Some(format!("{group} has restarted, and trusts each balancer")));

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use crate::laptop::relay;
 use crate::options::global::GlobalOptions;
+use crate::options::value::WAIT_TIMEOUT;
 use crate::options::value::parse_duration;
 use crate::terminal::output::{eprint_line, print_done};
 use crate::views::causes::DelayCauses;
@@ -35,9 +36,6 @@ const FAILING_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a new server may be held back because it is missing snippets or storage. It repeats its
 /// consistency check within this time.
 const HELD_BACK_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// How long new servers may take to fetch the release and become healthy.
-const SERVING_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -268,7 +266,7 @@ pub async fn await_serving(
     servers: &[NodeName],
 ) -> Result<String, CommandError> {
     let names = Vec::from_iter(servers.iter().map(NodeName::to_string));
-    let (mut down_since, deadline) = (None, Instant::now() + SERVING_TIMEOUT);
+    let (mut down_since, deadline) = (None, Instant::now() + WAIT_TIMEOUT);
     let (mut causes, mut failing_since, mut held_since) = (DelayCauses::default(), None, None);
     loop {
         let status = globals.client().status().await.ok().filter(|it| it.silent.is_some());

@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, NodeName, ReleaseId, RolloutId};
 use baton_protocol::node::Operation;
+use baton_rollout::cluster::cap::Cap;
 use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
 use baton_rollout::cluster::group::MemberState;
 use baton_rollout::cluster::permit::{Permit, RolloutStep};
-use baton_rollout::cluster::policy::{Cap, PolicyChange, RolloutStrategy};
+use baton_rollout::cluster::policy::{PolicyChange, RolloutStrategy};
 use baton_rollout::cluster::rollback::RollbackLimits;
 use baton_rollout::cluster::rollout::RolloutPhase;
 

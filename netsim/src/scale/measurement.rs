@@ -16,7 +16,7 @@ use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use baton_mesh::swarm::AnnounceTiming;
 use baton_protocol::node::{Node, Operation};
-use baton_rollout::cluster::policy::Cap;
+use baton_rollout::cluster::cap::Cap;
 use baton_rollout::cluster::rollout::RolloutPhase;
 use baton_rollout::coordinator::voters::desired_voter_count;
 use serde::Serialize;

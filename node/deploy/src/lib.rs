@@ -8,8 +8,8 @@
 //! - [`commands`] starts and controls the rollout, and [`wait`] waits for its end.
 //! - `checks` finds what would fail in a release. `omissions` warns of files that the service will
 //!   not see.
-//! - `release_lock` waits for other builds, `queue` waits for other rollouts, and `repeated_command` recognizes a
-//!   repeated command.
+//! - `release_lock` waits for other builds, `queue` waits for other rollouts, and
+//!   `repeated_command` recognizes a repeated command.
 //! - [`build`] runs the `[build]` of a source. [`job`] runs it on the right server, in a process
 //!   that outlives the command.
 //! - [`remote`] uploads finished files from a machine outside the mesh, which has [`signed`] them

@@ -1,4 +1,5 @@
-//! The `exclude` patterns in a directory's `baton.toml`, which keep paths out of its release.
+//! Paths that stay out of a release: a few fixed names, and the `exclude` patterns of its
+//! `baton.toml`.
 
 use std::path::Path;
 
@@ -8,6 +9,13 @@ use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use super::runnable::load_service_file;
 use crate::error::{SourceError, StoreError};
 use crate::runnable::SERVICE_FILE;
+
+/// Always left out of a release, at any depth, so also in nested clones and submodules.
+pub const GIT_DIR: &str = ".git";
+
+/// The macOS Finder leaves this file in each directory. It lists the other files there, which a
+/// site would leak to its visitors.
+pub const FINDER_FILE: &str = ".DS_Store";
 
 /// Patterns follow the rules of `.gitignore`.
 #[derive(Debug)]

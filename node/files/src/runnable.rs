@@ -16,8 +16,8 @@ use super::image;
 use super::walk::{sorted_entries, walk};
 use crate::error::{SourceError, StoreError};
 use crate::exclusions::Exclusions;
+use crate::exclusions::GIT_DIR;
 use crate::text_file;
-use crate::walk::GIT_DIR;
 
 /// Name of the service definition at the root of a release.
 pub const SERVICE_FILE: &str = "baton.toml";

@@ -13,10 +13,10 @@ use super::error::IoContext;
 use super::parallel;
 use super::stamp::FileStamp;
 use crate::error::{SourceError, StoreError};
-use crate::exclusions::Exclusions;
+use crate::exclusions::{Exclusions, FINDER_FILE, GIT_DIR};
 
-/// A directory with more entries is most likely a mistake.
-const ENTRIES_MAX: usize = 1_000_000;
+/// Files and directories of a release. A directory with more is most likely a mistake.
+pub const ENTRIES_MAX: usize = 1_000_000;
 
 /// Number of directories that are listed in one parallel batch.
 const DIRECTORY_BATCH_SIZE: usize = 256;
@@ -38,13 +38,6 @@ pub struct SourceListing {
     /// Total size of the files.
     pub size_bytes: u64,
 }
-
-/// Always left out of a release, at any depth, so also in nested clones and submodules.
-pub const GIT_DIR: &str = ".git";
-
-/// The macOS Finder leaves this file in each directory. It lists the other files there, which a
-/// site would leak to its visitors.
-pub const FINDER_FILE: &str = ".DS_Store";
 
 /// Lists `source`, leaving out the paths in `except` and those that its `baton.toml` excludes.
 /// Rejects content that cannot be a release before anything is copied.

@@ -13,6 +13,7 @@ use baton_rollout::cluster::settings::snippets::{
 };
 
 use crate::nginx::site_settings::SETTINGS_FILE_PREFIX;
+use crate::nginx::upload_limit;
 use crate::provisioning_records::{UnfinishedProvisioning, WrittenSnippets};
 use crate::site;
 
@@ -30,15 +31,12 @@ pub struct PresetSnippet {
 pub const DOMAIN_UPLOADS: PresetSnippet = PresetSnippet {
     path: "domain/uploads.conf",
     directive: "client_max_body_size",
-    text: "# Files *.conf in this directory are for the block server, and *.location for its location.\nclient_max_body_size 100m;\n",
+    text: upload_limit::DOMAIN_SNIPPET,
 };
 
 /// Upload size limit of a PHP site.
-pub const SITE_UPLOADS: PresetSnippet = PresetSnippet {
-    path: "site/uploads.conf",
-    text: "client_max_body_size 100m;\n",
-    ..DOMAIN_UPLOADS
-};
+pub const SITE_UPLOADS: PresetSnippet =
+    PresetSnippet { path: "site/uploads.conf", text: upload_limit::SITE_SNIPPET, ..DOMAIN_UPLOADS };
 
 /// Turns off keepalive for the connections from an external balancer.
 pub const CONNECTIONS: PresetSnippet = PresetSnippet {

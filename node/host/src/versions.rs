@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use baton_api::wall_clock::timestamp_version;
+use baton_api::version_names::timestamp_version;
 use baton_base::id::Version;
 use baton_files::access::FileAccess;
 

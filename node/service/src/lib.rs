@@ -13,11 +13,12 @@
 //!   group is removed
 //! - `hooks`, `tasks`, [`environment`]: commands that run beside the service; `command`: runs a
 //!   short command to completion
-//! - [`agent_check`], `check_history`, `check_request`, `http_check`: health checks that load balancers
-//!   send
+//! - [`agent_check`], `check_history`, `check_request`, `http_check`: health checks that load
+//!   balancers send
 //! - `env_files`: env files; `preflight`, [`requirements`]: preflight checks; [`settings_support`]:
 //!   group settings that have no effect here
-//! - [`shared_storage`]: whether uploaded files are on shared storage; `trusted_proxies`: trusted proxies
+//! - [`shared_storage`]: whether uploaded files are on shared storage; `trusted_proxies`: trusted
+//!   proxies
 //! - `settings_hashes`: configuration changes; [`secrets`]: redaction
 //! - [`logs`], [`output`]: the output of a service; [`excerpt`]: the lines that explain a failure
 

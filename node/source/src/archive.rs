@@ -11,14 +11,12 @@ use std::process::{Child, Command, Stdio};
 use baton_api::exit::CommandError;
 use baton_api::view::format_bytes;
 use baton_files::access::{self, FileAccess};
+use baton_files::walk::ENTRIES_MAX;
 use tar::EntryType;
 
 /// Limit on the total unpacked size. GitHub accepts assets of up to 2 GiB, and binaries rarely
 /// compress to less than an eighth. A larger archive was most likely made to fill the disk.
 const UNPACKED_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
-
-/// Same limit as for the entries of a release.
-const ENTRIES_MAX: usize = 1_000_000;
 
 /// Largest size of a tar archive: its files, and up to 4 KiB of headers for each.
 const TAR_BYTES_MAX: u64 = UNPACKED_BYTES_MAX + 4096 * ENTRIES_MAX as u64;

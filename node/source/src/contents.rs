@@ -13,16 +13,14 @@ use super::git;
 use baton_api::exit::CommandError;
 use baton_api::text::{self, list_first_paths};
 use baton_files::exclusions::Exclusions;
+use baton_files::exclusions::{FINDER_FILE, GIT_DIR};
 use baton_files::parallel;
-use baton_files::walk::{FINDER_FILE, GIT_DIR};
+use baton_files::walk::ENTRIES_MAX;
 
 /// Prefix and size range of a pointer (git-lfs, `docs/spec.md`). Only files in that range are
 /// opened.
 const LFS_POINTER_PREFIX: &[u8] = b"version https://git-lfs.github.com/spec/v1";
 const LFS_POINTER_BYTES: std::ops::Range<u64> = 120..200;
-
-/// The scan stops after this many entries, because no release has more.
-const ENTRIES_MAX: usize = 1_000_000;
 
 /// Number of paths that a message lists.
 const LISTED_PATHS_MAX: usize = 3;

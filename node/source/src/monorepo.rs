@@ -12,8 +12,8 @@ use super::ReleaseSource;
 use super::definition::needs_build;
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
+use baton_files::exclusions::GIT_DIR;
 use baton_files::runnable::{SERVICE_FILE, load_service_file};
-use baton_files::walk::GIT_DIR;
 
 /// Depth limit of the search for `baton.toml` files.
 const DEPTH_MAX: usize = 5;

@@ -13,8 +13,8 @@ use ignore::WalkBuilder;
 use super::git;
 use baton_base::collect::CollectTree as _;
 use baton_files::access::FileAccess;
+use baton_files::exclusions::{FINDER_FILE, GIT_DIR};
 use baton_files::runnable::SERVICE_FILE;
-use baton_files::walk::{FINDER_FILE, GIT_DIR};
 
 /// Files of a directory that git tracks, or would add.
 pub(crate) struct WorkingCopy<'a> {

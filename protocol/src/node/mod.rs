@@ -25,8 +25,8 @@
 //! - `portions` transfers chunks before their release is announced.
 //! - `removals` cuts off removed servers at once, and `takeover` recovers from the loss of most
 //!   voters.
-//! - `leadership` tracks the leader, `local_voter` runs this node's voter, and `voters` decides whose
-//!   log entries to trust.
+//! - `leadership` tracks the leader, `local_voter` runs this node's voter, and `voters` decides
+//!   whose log entries to trust.
 //! - `relay` spreads the log through a large mesh.
 
 mod addresses;

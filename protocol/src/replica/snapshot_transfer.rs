@@ -6,9 +6,7 @@ use super::{LogMessage, Output, RESPONSE_TIMEOUT, Replica};
 use baton_base::id::{ChunkHash, LogIndex, NodeId};
 use baton_base::limits::SNAPSHOT_PIECE_BYTES;
 use baton_base::time::Instant;
-
-/// Maximum size of a snapshot that is fetched, in bytes.
-const SNAPSHOT_BYTES_MAX: u64 = 256 * 1024 * 1024;
+use baton_mesh::consensus::SNAPSHOT_BYTES_MAX;
 
 /// Snapshot: its log index, the hash of its bytes, and the bytes.
 pub(super) type OfferedSnapshot = (LogIndex, ChunkHash, Arc<[u8]>);

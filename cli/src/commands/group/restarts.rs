@@ -23,6 +23,7 @@ use super::change::ChangeProposal;
 use super::consent::join_names;
 use super::remove::await_stopped;
 use crate::options::global::GlobalOptions;
+use crate::options::value::WAIT_TIMEOUT;
 use crate::provision::servers::RELOAD_PAUSE;
 use crate::provision::settings::{POLL_INTERVAL, fetch_group};
 use crate::terminal::output::eprint_line;
@@ -33,9 +34,6 @@ const ADJUST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Long enough for a daemon to restart, and for an election.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The same as the default timeout of `baton restart`.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Restarts each server that does not match the group's document yet. Returns the messages for the
 /// admin.
@@ -221,9 +219,7 @@ async fn await_rollout(
     group: &GroupName,
     rollout: Option<String>,
 ) -> Result<(), CommandError> {
-    if wait_silently(&globals.client_context(), group, rollout, RESTART_TIMEOUT).await?
-        == Exit::Done
-    {
+    if wait_silently(&globals.client_context(), group, rollout, WAIT_TIMEOUT).await? == Exit::Done {
         return Ok(());
     }
     let reason =

@@ -9,9 +9,9 @@ use baton_base::id::ChunkHash;
 use ignore::WalkBuilder;
 
 use baton_api::exit::CommandError;
+use baton_files::exclusions::GIT_DIR;
 use baton_files::parallel;
 use baton_files::runnable::SERVICE_FILE;
-use baton_files::walk::GIT_DIR;
 
 /// Mode bits that are hashed: the file type, and the permissions that a release can have.
 const MODE_BITS: u32 = 0o170_755;

@@ -46,8 +46,10 @@ const REQUEST_HEADER_DEFAULTS: [NginxDefault; 2] = [
     },
 ];
 
-pub const BODY_LIMIT: NginxDefault =
-    NginxDefault { overridden_by: &["client_max_body_size"], lines: "client_max_body_size 100m;" };
+pub const BODY_LIMIT: NginxDefault = NginxDefault {
+    overridden_by: &["client_max_body_size"],
+    lines: super::upload_limit::DIRECTIVE,
+};
 
 /// The directives that the admin has set for a site.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -13,6 +13,7 @@ pub mod maintenance;
 pub mod site_rules;
 pub mod site_settings;
 pub mod syntax;
+pub mod upload_limit;
 pub mod workers;
 
 use std::path::Path;

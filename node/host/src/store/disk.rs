@@ -1,5 +1,5 @@
-//! File system operations that include the path in their errors. Nothing else in the store changes
-//! the disk, so a test can record all changes and replay them up to a simulated power cut.
+//! File system operations that include the path in their errors. A test records the changes made
+//! through them while a release is staged, and replays them up to a simulated power cut.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;

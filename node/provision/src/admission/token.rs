@@ -9,7 +9,7 @@ use baton_mesh::membership::NodeAddress;
 use baton_mesh::trust::certificate::{MemberRole, ServerRights};
 use baton_mesh::trust::credential::Scope;
 use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::token::{JoinToken, KnownVoters, MeshContacts, TokenTerms};
+use baton_mesh::trust::token::{JoinToken, KnownVoters, MeshContacts, TOKEN_LIFETIME, TokenTerms};
 
 use baton_api::context::{ClientContext, user_name};
 use baton_api::exit::CommandError;
@@ -44,7 +44,7 @@ impl JoinTokenOptions {
         };
         Self {
             uses: 1,
-            ttl: Duration::from_secs(3_600),
+            ttl: TOKEN_LIFETIME,
             witness: role == MemberRole::Witness,
             groups: names(&rights.groups),
             balancers: names(&rights.balancers),

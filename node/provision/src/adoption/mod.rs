@@ -1,8 +1,8 @@
 //! Adoption: baton takes over a service that already runs under systemd or in a container, without
 //! a restart. [`unadopt`] reverses it.
 //!
-//! - `service` inspects a systemd unit and its processes. `persist_paths` finds the files that belong to the
-//!   server and not to a release.
+//! - `service` inspects a systemd unit and its processes. `persist_paths` finds the files that
+//!   belong to the server and not to a release.
 //! - `container` and `container_inspect` inspect a container.
 //! - `target` is the common interface to both.
 

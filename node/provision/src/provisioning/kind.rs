@@ -12,6 +12,7 @@ use baton_api::systemctl::systemctl;
 use baton_files::engine::ContainerEngine;
 use baton_files::paths::{DATA_DIR, current_link};
 use baton_host::config::GroupConfig;
+use baton_host::nginx::upload_limit;
 use baton_host::site::{self, SiteEdition, SiteKind};
 use baton_host::snippet_files::SITE_UPLOADS;
 use baton_service::settings_support::provisioned_kind;
@@ -224,6 +225,7 @@ fn tool_files_regex() -> String {
 
 pub(super) fn initial_pool_config(group: &GroupName) -> String {
     include_str!("pool.conf")
+        .replace("@UPLOAD_LIMIT@", upload_limit::PHP_SIZE)
         .replace("@GROUP@", group.as_str())
         .replace("@SOCKET@", &site::php_socket(group).to_string_lossy())
 }

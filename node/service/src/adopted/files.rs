@@ -11,9 +11,9 @@ use std::time::SystemTime;
 use crate::directory::DirOps as _;
 use crate::directory::{DirHandle, DirPermissions};
 use baton_files::access::FileAccess;
+use baton_files::exclusions::GIT_DIR;
 use baton_files::file::has_same_bytes;
 use baton_files::runnable::SERVICE_FILE;
-use baton_files::walk::GIT_DIR;
 
 /// Ignored in comparisons: Python writes source timestamps into this directory, so it differs on
 /// every machine.

@@ -113,7 +113,7 @@ pub fn has_untracked(directory: &Path) -> bool {
             "--others",
             "--exclude-standard",
             "--exclude",
-            baton_files::walk::FINDER_FILE,
+            baton_files::exclusions::FINDER_FILE,
         ],
         None,
     )

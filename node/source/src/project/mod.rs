@@ -7,8 +7,8 @@
 //!   `dependencies`, `versions` (of runtimes), `workspace` (monorepos)
 //! - Framework detection: `frameworks/` has the rules, `catalog` their schema, and `detection`
 //!   applies them
-//! - Refinements: `overrides` and `web_command` (declared commands), `data` (persistent directories),
-//!   `requirements` (checks for any framework), `closed_paths` (`.htaccess` rules)
+//! - Refinements: `overrides` and `web_command` (declared commands), `data` (persistent
+//!   directories), `requirements` (checks for any framework), `closed_paths` (`.htaccess` rules)
 //! - Outputs: `proposal` (the file), `notes` (notes for the user), [`setup`] (the commands that
 //!   create the group)
 

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use super::disks::FULL_BELOW_BYTES;
 use crate::state_db::STATE_FILE;
 use baton_api::context::ClientContext;
 use baton_api::exit::CommandError;
@@ -14,9 +15,6 @@ use baton_api::problems::{Problem, ProblemKind};
 /// Files that only the daemon's user may read.
 const PRIVATE_FILES: [&str; 6] =
     ["node.key", "root.key", "signing.key", "signing.old", "mesh", STATE_FILE];
-
-/// Free space below which the daemon may be unable to write its state.
-pub(super) const FULL_BELOW_BYTES: u64 = 4 * 1024 * 1024;
 
 #[derive(Clone, Copy)]
 struct FilePermissions {

@@ -7,6 +7,7 @@
 
 mod balancer;
 pub mod connections;
+mod disks;
 mod doctor;
 mod drift;
 mod followers;
@@ -35,7 +36,7 @@ type Rule = fn(&Observations) -> Vec<Problem>;
 /// Rules whose problems are reported at once.
 const IMMEDIATE_RULES: [Rule; 10] = [
     mesh::check,
-    servers::disks,
+    disks::check,
     servers::services,
     servers::variables,
     servers::notifications,

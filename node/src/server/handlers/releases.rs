@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use axum::Json;
 use axum::extract::State;
-use baton_api::wall_clock::VERSION_ATTEMPTS;
+use baton_api::version_names::VERSION_ATTEMPTS;
 use baton_protocol::node::{Operation, OperationError};
 use baton_release::header::ReadHeader as _;
 use baton_rollout::legacy_text::VERSION_TAKEN;

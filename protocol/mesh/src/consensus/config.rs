@@ -49,7 +49,7 @@ pub const PROPOSALS_MAX: usize = 1_024;
 /// few at a time. One message with the highest term would prevent every later election.
 pub const TERM_STEP_MAX: u64 = 1 << 32;
 
-/// Bytes of the largest snapshot that a voter fetches.
+/// Bytes of the largest snapshot that a node fetches.
 pub const SNAPSHOT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Number of messages and batches that may wait for the disk before a voter ignores new messages.

@@ -47,8 +47,8 @@ pub(super) struct VoterIdentity {
 }
 
 impl VoterIdentity {
-    pub(super) fn to_write(&self) -> Write {
-        (DiskKey::Voter, Some(codec::encode(self).into()))
+    pub(super) fn to_write(self) -> Write {
+        (DiskKey::Voter, Some(codec::encode(&self).into()))
     }
 }
 

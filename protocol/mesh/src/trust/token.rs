@@ -2,6 +2,7 @@
 
 use core::fmt;
 use core::str::FromStr;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,8 @@ use baton_base::codec::{self, DecodeError};
 use baton_base::id::{KeyId, LogIndex, MeshId, MeshName, NodeId};
 use baton_base::time::UnixTime;
 
+/// How long a token is valid, unless the admin names another time.
+pub const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 /// Prefix of every token's text.
 const PREFIX: &str = "btn1.";
 /// Maximum length of the text in bytes, enough for all addresses at their longest.

@@ -13,6 +13,10 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId, Sequence, ServiceName};
 use baton_release::header::Header;
 
+/// Number of earlier releases that members keep for a rollback, besides the current one. This
+/// covers about a week of work, and the disks hold a few more releases anyway.
+pub(crate) const ROLLBACK_TARGETS_MAX: usize = 5;
+
 /// Maximum number of releases per service that are fetched or kept before they are rolled out.
 const PREFETCH_MAX: usize = 3;
 

@@ -2,10 +2,11 @@
 //! hotfix can reach the last working server of a group.
 
 use crate::cluster::ClusterState;
+use crate::cluster::cap::CapError;
 use crate::cluster::command::NewRollout;
 use crate::cluster::event::ClusterEvent;
 use crate::cluster::group::Group;
-use crate::cluster::policy::{CapError, RolloutStrategy};
+use crate::cluster::policy::RolloutStrategy;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};

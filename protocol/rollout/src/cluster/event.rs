@@ -1,6 +1,6 @@
 //! The results of applying a log entry: the events that describe what changed, or a rejection.
 
-use crate::cluster::policy::CapError;
+use crate::cluster::cap::CapError;
 use baton_base::id::{
     Generation, GroupName, KeyName, LogIndex, MaintenanceId, NodeId, NodeName, PermitId, RolloutId,
     Version, VoterId,

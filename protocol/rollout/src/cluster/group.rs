@@ -9,14 +9,15 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::agent::retention::ROLLBACK_TARGETS_MAX;
 use crate::cluster::ClusterState;
 use crate::cluster::absence::ABSENT_AFTER_MIN;
 use crate::cluster::balancers::Balancers;
+use crate::cluster::cap::CapError;
 use crate::cluster::command::RolloutDirection;
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::health::GroupHealth;
 use crate::cluster::job::JobSchedule;
-use crate::cluster::policy::CapError;
 use crate::cluster::policy::{Policy, PolicyChange, RolloutStrategy};
 use crate::cluster::release::RegisteredRelease;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
@@ -32,10 +33,6 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_spec::task::TaskTime;
-
-/// Number of earlier releases that members keep for a rollback, besides the current one. This
-/// covers about a week of work, and the disks hold a few more releases anyway.
-const ROLLBACK_TARGETS_MAX: usize = 5;
 
 const STAGES_MAX: usize = 32;
 

@@ -8,12 +8,11 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::ClusterState;
-use crate::cluster::cap::has_room;
+use crate::cluster::cap::{CapError, has_room};
 use crate::cluster::event::{ClusterEvent, CommandRejection};
 use crate::cluster::group::Group;
 use crate::cluster::health::AlarmKind;
 use crate::cluster::observations::GuardResult;
-use crate::cluster::policy::CapError;
 use crate::cluster::rollout::{Rollout, RolloutPhase};
 use baton_base::id::{GroupName, NodeId, RolloutId};
 use baton_base::level::Level;

@@ -146,7 +146,8 @@ impl SignedCommand {
     }
 
     /// Checks the signatures, and returns the command with the operator's credential, if any.
-    /// [`ClusterState::check_author`](crate::cluster::ClusterState::check_author) checks the rights.
+    /// [`ClusterState::check_author`](crate::cluster::ClusterState::check_author) checks the
+    /// rights.
     pub fn verify(&self) -> Result<(CommandEnvelope, Option<Credential>), VerifyCommandError> {
         let statement = self.statement()?;
         key::verify(&statement.by.0, SignaturePurpose::Command, &self.bytes, &self.by_node)?;

@@ -3,7 +3,7 @@
 //!
 //! If a group has watchers, a missing report proves nothing: a node is available, and its permit
 //! can close, only if fresh reports show that every balancer sends to it. Groups without watchers
-//! are judged without this check. `unread` has the exception for rollbacks.
+//! are judged without this check. `unreadable_balancers` has the exception for rollbacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -38,7 +38,7 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("node/source/src/dockerfile.rs", "FILE_BYTES_MAX", Bytes, "size of a Dockerfile"),
         ("node/files/src/image/mod.rs", "LAYERS_MAX", Count, "layers of an image"),
         ("node/source/src/archive.rs", "UNPACKED_BYTES_MAX", Bytes, "size of the files in an archive"),
-        ("node/source/src/archive.rs", "ENTRIES_MAX", Count, "entries of an archive"),
+        ("node/files/src/walk.rs", "ENTRIES_MAX", Count, "entries of an archive"),
         ("protocol/release/src/trust/release.rs", "SIGNATURES_MAX", Count, "signatures of a release"),
     ]),
     ("The visit", &[
@@ -58,7 +58,7 @@ const LIMITS: &[(&str, &[Limit])] = &[
     ]),
     ("What baton keeps", &[
         ("protocol/rollout/src/agent/routes.rs", "ROUTES_MAX", Count, "routes of a group whose past is known"),
-        ("protocol/rollout/src/cluster/group.rs", "ROLLBACK_TARGETS_MAX", Count, "earlier releases of a group on each server, besides the present one, while the disk has room"),
+        ("protocol/rollout/src/agent/retention.rs", "ROLLBACK_TARGETS_MAX", Count, "earlier releases of a group on each server, besides the present one, while the disk has room"),
         ("protocol/release/src/portion.rs", "QUOTA_BYTES", Bytes, "chunks that a server takes before their release is announced"),
         ("protocol/src/node/portions.rs", "PORTION_TTL", Seconds, "time for which these chunks wait for their release"),
         ("protocol/rollout/src/agent/retention.rs", "PREFETCH_MAX", Count, "seeded releases of a service that a server keeps for a later rollout"),

@@ -3,8 +3,8 @@
 use baton_base::id::Version;
 use baton_host::config::{Config, LogFormat};
 use baton_mesh::swarm::Rate;
+use baton_rollout::cluster::cap::Cap;
 use baton_rollout::cluster::freeze::FreezeWindow;
-use baton_rollout::cluster::policy::Cap;
 use baton_spec::service;
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -10,8 +10,8 @@
 //!
 //! - Core: `state` (states and transitions), `timing`, `instance` (the service in one slot),
 //!   [`assignment`] (input from the log), [`output`] and `condition` (the reported status).
-//! - Without a permit: `supervision`, `catch_up` (after a missed rollout), `probe_failure` (failed probes
-//!   and crashes) and [`withdrawal`] (maintenance).
+//! - Without a permit: `supervision`, `catch_up` (after a missed rollout), `probe_failure` (failed
+//!   probes and crashes) and [`withdrawal`] (maintenance).
 //! - Under a permit, in order: `permit`, `replacement`, `drain`, `readiness` and `visit` (whether
 //!   the new pages work).
 //! - Traffic: `traffic` (instructions to the balancers), `weight` and `hooks`.

@@ -3,10 +3,10 @@
 //!
 //! - [`policy`] and [`site`]: its tables; [`values`]: parsing of their values; `text`: TOML and
 //!   diffs
-//! - [`replacement`]: the command that replaces a document; `validation`: its validation; `legacy_commands`:
-//!   the equivalent commands for a mesh below level 6
-//! - [`preview`]: the effect of a change on the servers; [`ports`] and `server_removal`: changes that
-//!   reach a server only under a permit
+//! - [`replacement`]: the command that replaces a document; `validation`: its validation;
+//!   `legacy_commands`: the equivalent commands for a mesh below level 6
+//! - [`preview`]: the effect of a change on the servers; [`ports`] and `server_removal`: changes
+//!   that reach a server only under a permit
 
 mod legacy_commands;
 pub mod policy;

@@ -4,8 +4,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::values::{ConfigDuration, ConfigValue as _, list, one, optional};
 use crate::cluster::absence::AbsentAfter;
+use crate::cluster::cap::Cap;
 use crate::cluster::freeze::FreezeWindow;
-use crate::cluster::policy::{Cap, OnFailure, Policy, PolicyChange, RolloutStrategy};
+use crate::cluster::policy::{OnFailure, Policy, PolicyChange, RolloutStrategy};
 use crate::cluster::zones::ZonePolicy;
 use crate::serde_readable;
 use baton_base::id::GateName;

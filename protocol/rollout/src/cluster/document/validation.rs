@@ -4,9 +4,9 @@
 use super::ports::slot_ports;
 use super::replacement::ReplaceDocument;
 use crate::cluster::ClusterState;
+use crate::cluster::cap::CapError;
 use crate::cluster::event::CommandRejection;
 use crate::cluster::group::Group;
-use crate::cluster::policy::CapError;
 use crate::cluster::rollout::RolloutPhase;
 use crate::cluster::settings::definition::GroupDefinition;
 use crate::domain::Domain;

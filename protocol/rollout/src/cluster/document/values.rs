@@ -9,8 +9,9 @@ use serde::de::{Error as _, IntoDeserializer as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use toml::Value;
 
+use crate::cluster::cap::Cap;
 use crate::cluster::freeze::FreezeWindow;
-use crate::cluster::policy::{Cap, OnFailure, RolloutStrategy};
+use crate::cluster::policy::{OnFailure, RolloutStrategy};
 use crate::cluster::settings::definition::GroupKind;
 use crate::cluster::zones::ZonePolicy;
 use crate::domain::Domain;

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{DisruptionBudget, RolloutEvaluation};
 use crate::agent::report::ServiceCondition;
-use crate::cluster::cap::CapRule;
+use crate::cluster::cap::{CapError, CapRule};
 use crate::cluster::permit::Permit;
-use crate::cluster::policy::CapError;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::level::Level;

@@ -1,8 +1,8 @@
 //! Canary strategy: like rolling, but in each stage the updated servers get only that stage's share
 //! of the traffic.
 //!
-//! Every server computes its own weight from the log (`cluster::canary`). The leader checks that the
-//! balancers apply it.
+//! Every server computes its own weight from the log (`cluster::canary`). The leader checks that
+//! the balancers apply it.
 
 use std::collections::BTreeSet;
 
