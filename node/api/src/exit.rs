@@ -8,18 +8,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Exit {
-    /// Success.
+    /// The command has done its work.
     Done = 0,
-    /// An error without a specific code, or a rollout that an admin has aborted.
+    /// Error without a code of its own, or a rollout that a person has aborted.
     Error = 1,
-    /// Wrong usage, a rejected command, or a blocked plan.
+    /// Wrong usage, a refused command, or a plan that is blocked.
     Refused = 2,
     /// The release has failed, and was rolled back.
     RolledBack = 3,
-    /// An admin must act: the rollout is paused or blocked, `baton doctor` or
-    /// `baton status --check` reports a problem, or the daemon is in no mesh yet.
+    /// A person must act: the rollout is paused or blocked, `baton doctor` or `baton status --check` has a finding, or the daemon is in no mesh yet.
     Paused = 4,
-    /// Another rollout conflicts with this command.
+    /// Another rollout is in the way.
     Conflict = 5,
     /// Too few voters reach each other.
     NoQuorum = 6,

@@ -115,7 +115,7 @@ name!(/// Name of a gate: a check that a release must pass.
     GateName);
 name!(/// Name of a signing key.
     KeyName);
-name!(/// Version of a release, as users write it.
+name!(/// Version of a release, as people write it.
     Version);
 
 impl Version {
@@ -258,7 +258,7 @@ macro_rules! number {
 
 number!(/// Revision of a group's settings: the index of its entry in the log. 0 stands for no settings.
     RevisionId);
-number!(/// Position of an entry in the log; the first is 1.
+number!(/// The place of an entry in the log; the first is 1.
     LogIndex);
 number!(/// A voter of the consensus. From a counter in the log: never given to a second node or disk.
     VoterId);
@@ -267,7 +267,7 @@ number!(/// One run of a node's daemon. The upper 32 bits count the starts. The 
     Incarnation);
 number!(/// Generation of a group's rollout state. A new rollout names the generation that its author saw.
     Generation);
-number!(/// Position of a release among the releases of its service. A rollout forward needs a higher one.
+number!(/// A release's place among the releases of its service. A rollout forward needs a higher one.
     Sequence);
 number!(/// Number of a node's request to begin a permit. It only grows within an incarnation of the node.
     Nonce);

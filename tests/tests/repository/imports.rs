@@ -63,14 +63,14 @@ fn in_cycles(mut graph: Graph) -> Graph {
 fn the_folders_of_node_have_no_cycle() {
     let mut graph = graph("node/src/", "crate::");
     assert_eq!(in_cycles(graph.clone()), Graph::new());
-    graph.get_mut("disk").unwrap().insert("driver".to_owned());
-    assert!(in_cycles(graph).contains_key("disk"), "a cycle would be seen");
+    graph.get_mut("state_db").unwrap().insert("driver".to_owned());
+    assert!(in_cycles(graph).contains_key("state_db"), "a cycle would be seen");
 }
 
 #[test]
 fn driver_imports_neither_the_api_nor_its_consumers() {
     let imports = &graph("node/src/", "crate::")["driver"];
-    assert!(imports.contains("disk"), "{imports:?}");
+    assert!(imports.contains("state_db"), "{imports:?}");
     for forbidden in ["server", "web", "monitor"] {
         assert!(!imports.contains(forbidden), "the driver imports {forbidden}");
     }

@@ -178,7 +178,7 @@ fn front_page(overview: &Overview) -> Vec<Section> {
 
 fn confirmation_dialog() -> Markup {
     html! {
-        dialog #confirmation_dialog aria-labelledby="question" aria-describedby="effect" {
+        dialog #confirmation aria-labelledby="question" aria-describedby="effect" {
             h2 #question { "Confirm" }
             p #effect {}
             p #refusal role="alert" {}
